@@ -510,6 +510,7 @@ impl FromPy for commands::Command {
         "EndBatch" => fields!(value, Self::EndBatch { remove, sources }),
         "Unpin" => fields!(value, Self::Unpin { name, group }),
         "EndPulls" => fields!(value, Self::EndPulls {  }),
+        "EndInheritedPulls" => fields!(value, Self::EndInheritedPulls {  }),
         "AttachSource" => Self::AttachSource(FromPy::from_py(value)?),
         other => return Err(unknown_variant("Command", other)),
     }) }

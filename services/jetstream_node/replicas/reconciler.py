@@ -399,6 +399,9 @@ class Reconciler:
                 self._update_direct_gets(group, replica)
                 if not replica.lost_leadership:
                     self._claims.offer(group)
+                if stream.consumers:
+                    with suppress(ApiError):  # leadership was lost, and the next leader gets the inboxes
+                        await self._store.execute(group, commands.EndInheritedPulls())
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:

@@ -127,6 +127,12 @@ class EndPulls(Command[None], frozen=True):
     """Tells the waiting pull requests of a deleted stream that their consumers are gone."""
 
 
+class EndInheritedPulls(Command[None], frozen=True):
+    """Ends the pull requests that the previous leader has left open. Their clients pull again at once, so the new
+    leader must have subscribed.
+    """
+
+
 class AttachSource(Command[None], frozen=True):
     """Binds a deliver subject to the source with this `key`."""
 

@@ -23,6 +23,8 @@ pub(super) enum Control<'a> {
     /// To the router: report if a waiting pull request's inbox loses interest in the next few seconds.
     /// If it `was_gone`, report if the interest returns.
     Probe { id: u64, address: Address<'a>, was_gone: bool },
+    /// To the router: report as `Present` the inboxes that were probed for this group when an earlier link ended.
+    Orphans { id: u64 },
     /// To the router: stop advertising a subscription, but keep forwarding messages that other servers have already
     /// sent.
     Drain { address: Address<'a> },
@@ -56,6 +58,7 @@ impl<'a> Control<'a> {
             b"WATCH" => Self::Watch { id, address: parse_address(tokens)? },
             b"UNWATCH" => Self::Unwatch { id },
             b"PROBE" | b"AWAITINBOX" => Self::Probe { id, address: parse_address(tokens)?, was_gone: verb != b"PROBE" },
+            b"ORPHANS" => Self::Orphans { id },
             b"DRAIN" => Self::Drain { address: parse_address(tokens)? },
             b"UNDELIVERED" => Self::Undelivered { id },
             b"INTEREST" | b"NOINTEREST" => Self::Interest { id, interested: verb == b"INTEREST" },
@@ -76,6 +79,7 @@ impl<'a> Control<'a> {
             Self::Probe { id, address, was_gone } => {
                 (if was_gone { "AWAITINBOX" } else { "PROBE" }, id, tokens(address))
             }
+            Self::Orphans { id } => ("ORPHANS", id, [None; 3]),
             Self::Drain { address } => ("DRAIN", 0, tokens(address)),
             Self::Undelivered { id } => ("UNDELIVERED", id, [None; 3]),
             Self::Interest { id, interested } => (if interested { "INTEREST" } else { "NOINTEREST" }, id, [None; 3]),
@@ -163,6 +167,7 @@ mod tests {
             Control::Unwatch { id: 2 },
             Control::Probe { id: 3, address, was_gone: false },
             Control::Probe { id: 3, address, was_gone: true },
+            Control::Orphans { id: 3 },
             Control::Drain { address },
             Control::Undelivered { id: 4 },
             Control::Interest { id: 5, interested: true },

@@ -216,7 +216,9 @@ impl RouterLink {
     ) {
         for record in decode_messages(records) {
             if record.is_probe {
-                if let Some(address) = address_of(accounts, record.account, record.subject, None) {
+                if record.subject.is_empty() {
+                    self.send_to_router(conns, &Control::Orphans { id: record.watch }.encode());
+                } else if let Some(address) = address_of(accounts, record.account, record.subject, None) {
                     self.send_to_router(
                         conns,
                         &Control::Probe { id: record.watch, address, was_gone: !record.payload.is_empty() }.encode(),

@@ -56,6 +56,8 @@ pub(crate) struct JetStreamLink {
     slot: Option<u32>,
     next_delivery: u64,
     pub watches: Watches,
+    /// For each group, the inboxes that were probed when a link ended. Their clients still wait for that process.
+    orphans: BTreeMap<u32, BTreeSet<Box<[u8]>>>,
     /// Routes above `overflow_bytes` that the current delivery was queued on.
     overflowing: Vec<u32>,
     /// Paused streams, each with the routes that it waits for.
@@ -98,7 +100,13 @@ impl JetStreamLink {
 
     fn reset(&mut self, conns: &mut Connections, slot: Option<u32>) {
         conns.reset_drop_count();
-        *self = Self { slot, released: true, ..Self::default() };
+        let mut orphans = BTreeMap::<u32, BTreeSet<_>>::new();
+        for (id, inbox) in self.watches.inboxes() {
+            orphans.entry(group_of(id)).or_default().insert(inbox.into());
+        }
+        let mut earlier = std::mem::take(&mut self.orphans);
+        earlier.extend(orphans);
+        *self = Self { slot, orphans: earlier, released: true, ..Self::default() };
     }
 
     fn send_to_jetstream(&self, conns: &mut Connections, control: Control<'_>) {
@@ -136,6 +144,11 @@ impl JetStreamLink {
                     watches.get(&key).and_then(|watch| watch.interested.map(|_| true))
                 };
                 watches.insert(key, watch(address, before, Some(now_ns + PROBE_NS)));
+            }
+            Some(Control::Orphans { id }) => {
+                for subject in &self.orphans.remove(&group_of(id)).unwrap_or_default() {
+                    self.send_to_jetstream(conns, Control::Present { id, subject });
+                }
             }
             Some(Control::Drain { address }) => return Some(address),
             _ => conns.report_drop(slot, "an unknown control line", now_ns),

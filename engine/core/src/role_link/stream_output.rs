@@ -29,7 +29,7 @@ pub fn begin_forward(out: &mut Vec<u8>, account: u32, group: u32) -> MessageWrit
 }
 
 /// Asks the router to report if `subject` has no interest or loses it soon, or gains it if it `was_gone`. The report carries
-/// `watch`.
+/// `watch`. An empty subject asks for the inboxes that the router has watched for the group's previous process.
 pub fn push_probe(out: &mut Vec<u8>, account: u32, watch: u64, subject: &[u8], was_gone: bool) {
     let mut probe = MessageWriter::begin(out, account | PROBE_FLAG, watch);
     probe.subject(|out| out.extend_from_slice(subject));

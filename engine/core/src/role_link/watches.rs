@@ -55,6 +55,14 @@ impl Watches {
         self.by_key.get(key)
     }
 
+    /// Iterates over the IDs and subjects of the probes.
+    pub fn inboxes(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.by_key.keys().filter_map(|key| match key {
+            Key::Inbox(id, inbox) => Some((*id, &**inbox)),
+            Key::Deliver(_) => None,
+        })
+    }
+
     /// Adds or replaces a watch. It has no destination until its first check.
     pub fn insert(&mut self, key: Key, watch: Watch) {
         self.remove(&key);

@@ -112,7 +112,7 @@ impl Repairs {
     }
 
     fn send(&self, replicas: &mut Replicas, node: u32, kind: u8, group: u32, body: &[u8]) {
-        self.peers.send_scrub_message(replicas, node, &[&[kind], &group.to_le_bytes()[..], body].concat());
+        self.peers.send_message(replicas, node, &[&[kind], &group.to_le_bytes()[..], body].concat());
     }
 
     /// Stores the messages since the last checkpoint once more, in memory, and takes the damaged ones from there.

@@ -143,7 +143,7 @@ impl Scrubber {
             message.extend_from_slice(&report.entry.to_le_bytes());
             message.extend_from_slice(&report.hash.to_le_bytes());
         }
-        self.peers.send_scrub_message(replicas, node, &message);
+        self.peers.send_message(replicas, node, &message);
     }
 
     /// Restarts all scans, because a restarted peer may have different files.

@@ -637,10 +637,15 @@ impl Replicas {
     }
 
     /// Ends all waiting pull requests at shutdown.
-    pub(crate) fn cancel_pull_requests(&mut self) {
+    pub(crate) fn announce_shutdown(&mut self) {
         for replica in self.by_group.values_mut().filter(|replica| replica.is_leader()) {
-            replica.stream_mut().cancel_pull_requests("409 Server Shutdown", &mut self.effects);
+            replica.stream_mut().announce_shutdown(&mut self.effects);
         }
+    }
+
+    /// Takes the notes that the streams have for their other replicas.
+    pub(crate) fn take_notes(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.effects.notes)
     }
 
     /// Queues a message behind the streams' output so far.

@@ -1,4 +1,4 @@
-//! Messages to other nodes. A scrub message names its sender in the reply subject; a Raft packet has none.
+//! Messages to other nodes. A Raft packet has no reply subject; any other message names its sender there.
 
 use natsfleet_streams::raft::Ready;
 use natsfleet_streams::stream::{Address, Effects};
@@ -64,7 +64,7 @@ impl Peers {
         }
     }
 
-    pub(crate) fn send_scrub_message(&self, replicas: &mut Replicas, node: u32, message: &[u8]) {
+    pub(crate) fn send_message(&self, replicas: &mut Replicas, node: u32, message: &[u8]) {
         replicas.send(self.address, &self.subject(node), &self.subject(self.local_node), "", message);
     }
 }

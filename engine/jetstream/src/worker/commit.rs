@@ -64,6 +64,7 @@ impl StreamWorker {
         let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
         self.raft.set_paused(self.replicas.paused(), now_ns);
         self.raft.tick(now_ns);
+        self.send_notes();
         self.raft.take_early_packets(now_ns, &mut ready.packets);
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, &mut ready);
         // Send output that does not depend on the fsync first.
@@ -229,9 +230,13 @@ impl StreamWorker {
             if is_leader && self.node_clock.observe_stored(replica.stream().time_ns()) {
                 self.decide_time();
             }
-            self.replicas.set_leader(group, is_leader);
             if is_leader {
+                self.report_term(group, role);
+                self.replicas.set_leader(group, true);
                 self.resume_converted(group);
+            } else {
+                self.replicas.set_leader(group, false);
+                self.report_term(group, role);
             }
             self.scrubber.restart(&self.replicas, group);
         } else {

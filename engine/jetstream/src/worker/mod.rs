@@ -14,6 +14,7 @@ mod conversion;
 mod damage;
 mod file_checks;
 mod lifecycle;
+mod notes;
 mod opening;
 mod requests;
 #[cfg(test)]
@@ -279,6 +280,7 @@ impl StreamWorker {
         self.read_barriers.advance(&self.raft, &mut self.replicas, self.clock.elapsed_ns());
         self.replicas.continue_responses();
         self.archives.advance(&mut self.replicas);
+        self.send_notes();
         self.replicas.flush_outgoing(&self.exchange);
         if self.index_cache.is_nearly_full() {
             self.trim_index_cache();
@@ -349,9 +351,10 @@ impl StreamWorker {
                     let now_ns = self.clock.elapsed_ns();
                     for record in stream_input::records(batch) {
                         self.node_clock.receive(record.headers);
-                        match record.reply {
-                            [] => self.raft.step(record.payload, now_ns),
-                            sender => self.handle_scrub_message(sender, record.payload),
+                        match (record.reply, record.payload) {
+                            ([], packet) => self.raft.step(packet, now_ns),
+                            (_, [notes::NOTES, notes @ ..]) => self.receive_notes(notes),
+                            (sender, message) => self.handle_scrub_message(sender, message),
                         }
                     }
                 }
@@ -438,7 +441,7 @@ impl StreamWorker {
     fn close(&mut self) {
         self.raft.end_sync_intervals(self.clock.elapsed_ns());
         self.direct_gets.close(&mut self.replicas);
-        self.replicas.cancel_pull_requests();
+        self.replicas.announce_shutdown();
         self.replicas.flush_outgoing(&self.exchange);
         let logged = self.replicas.iter().filter(|(_, replica)| !replica.is_in_memory());
         let group_ids: Vec<u32> = logged.map(|(group, _)| group).collect();

@@ -70,6 +70,9 @@ pub enum Command {
     },
     /// Tells the waiting pull requests of a deleted stream that their consumers are gone.
     EndPulls {},
+    /// Ends the pull requests that the previous leader has left open. Their clients pull again at once, so the new
+    /// leader must have subscribed.
+    EndInheritedPulls {},
     AttachSource(AttachSource),
 }
 

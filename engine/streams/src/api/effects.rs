@@ -20,6 +20,8 @@ pub struct Effects {
     /// Records for the stream's next entry ([`crate::entry::EntryBuilder::push_records`]). Only the leader produces
     /// them.
     pub propose: Vec<u8>,
+    /// Encoded [`Note`](super::Note)s for the other replicas.
+    pub notes: Vec<u8>,
     /// Command results by request ID.
     pub responses: Vec<(u64, Result<CommandReply, ApiError>)>,
     /// Events for advisories and the control plane.
@@ -31,6 +33,7 @@ impl Effects {
     pub fn clear(&mut self) {
         self.outgoing.clear();
         self.propose.clear();
+        self.notes.clear();
         self.responses.clear();
         self.events.clear();
     }
@@ -43,9 +46,10 @@ impl Effects {
 
     /// Adds the effects of another buffer, whose outgoing messages the caller passes on itself.
     pub fn add_all_but_outgoing(&mut self, other: Self) {
-        let Self { outgoing: _, queued_bytes: _, awaits_queue, propose, responses, events } = other;
+        let Self { outgoing: _, queued_bytes: _, awaits_queue, propose, notes, responses, events } = other;
         self.awaits_queue |= awaits_queue;
         self.propose.extend(propose);
+        self.notes.extend(notes);
         self.responses.extend(responses);
         self.events.extend(events);
     }
@@ -76,6 +80,11 @@ impl Effects {
     /// Checks for interest in `subject`. The watch ID is reported back if there is none, or if it `was_gone` and returns.
     pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8], was_gone: bool) {
         push_probe(&mut self.outgoing, address.account, address.watch, subject, was_gone);
+    }
+
+    /// Has the router report the inboxes that it has watched for this stream before the role restarted.
+    pub(crate) fn ask_for_orphans(&mut self, address: Address) {
+        push_probe(&mut self.outgoing, address.account, address.watch, b"", false);
     }
 
     /// Starts a message. Write its parts in order: subject, reply, headers, payload. Omitted parts are empty.

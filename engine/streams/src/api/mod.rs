@@ -13,6 +13,7 @@ mod context;
 mod effects;
 mod error;
 mod message_advisories;
+mod notes;
 mod notifications;
 mod queries;
 mod survey;
@@ -32,6 +33,8 @@ pub use context::{WallClock, CLOCK_STEP_NS};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
 pub(crate) use error::require;
 pub use error::ApiError;
+pub use notes::Note;
+pub(crate) use notes::NoteKind;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
     BlockingKey, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView, DeadLetterBacklog,

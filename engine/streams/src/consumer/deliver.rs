@@ -459,7 +459,7 @@ impl Consumer {
     }
 
     #[inline]
-    fn track_delivery(&mut self, seq: u64, consumer_seq: u64, now_ns: i64) {
+    pub(super) fn track_delivery(&mut self, seq: u64, consumer_seq: u64, now_ns: i64) {
         match self.leader.runs.last_mut() {
             Some(run)
                 if run.seq + u64::from(run.length) == seq

@@ -6,6 +6,7 @@ use natsfleet_core::subjects::reserved::WITHHELD;
 
 use super::ack::AckSubject;
 use super::pull::meets_api_level;
+use super::takeover::NO_CONSUMER;
 use super::{status, ConsumerContext, Consumers};
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
@@ -47,11 +48,16 @@ impl Consumers {
         ctx: &mut ConsumerContext<'_, B>,
     ) {
         let name = pull_consumer_name(message.subject);
+        let is_noting = self.succession.noting_term().is_some();
         if let Some(consumer) = self.by_name(name) {
             if !meets_api_level(message.headers) && !consumer.config.is_push() && !message.reply.is_empty() {
                 return status::send(ctx.out, ctx.setup.account, message.reply, "412 Required Api Level", None);
             }
+            let waiting = consumer.leader.waiting.len();
             consumer.handle_pull(message.payload, message, ctx);
+            if is_noting && consumer.leader.waiting.len() > waiting {
+                consumer.remember_puller(message.reply, ctx.now_ns);
+            }
             let number = consumer.number;
             self.wake(number);
         }
@@ -90,10 +96,13 @@ impl Consumers {
     ) {
         let mut rest = Reader(message.payload);
         let number = rest.u64().unwrap_or(0) as u32;
-        if let Some(consumer) = self.get_mut(number) {
-            match rest.u8() {
-                Some(1) => consumer.leader.waiting.restore(message.subject, ctx.now_ns),
-                _ => consumer.handle_inbox_gone(message.subject, ctx.now_ns),
+        let is_back = rest.u8() == Some(1);
+        if number == NO_CONSUMER && is_back {
+            self.succession.on_inbox_present(message.subject, ctx.setup.account, ctx.out);
+        } else if let Some(consumer) = self.get_mut(number) {
+            match is_back {
+                true => consumer.leader.waiting.restore(message.subject, ctx.now_ns),
+                false => consumer.handle_inbox_gone(message.subject, ctx.now_ns),
             }
             self.wake(number);
         }

@@ -7,7 +7,7 @@ use super::dead_letter::{Cause, DeadLetterGate};
 use super::pending::{PendingEntry, RemovedSeqs};
 use super::pull::{PullRequest, NEVER};
 use super::recent::DeliveryRef;
-use super::{status, Consumer, ConsumerContext, LeaderState};
+use super::{status, Consumer, ConsumerContext, Ending, LeaderState};
 use crate::api::AckPolicy;
 use crate::api::{Address, Effects};
 use crate::api::{Notification, NotificationKind};
@@ -178,6 +178,9 @@ impl Consumer {
         }
         self.leader.active_ns = ctx.now_ns;
         let kind = AckKind::parse(message.payload);
+        if (self.position.delivered.stream + 1..=self.leader.inherited_until).contains(&ack.seq) {
+            self.adopt_delivery(ack, ctx);
+        }
         let ack_wait_ns = self.config.ack_wait_for(1);
         if kind != AckKind::InProgress
             && self.leader.stale_deliveries.on_answer(ack.seq, ack.deliveries, ack_wait_ns, ctx.now_ns)
@@ -377,17 +380,20 @@ impl Consumer {
             self.leader.redeliveries.extend((delivered.seq <= self.position.delivered.stream).then_some(delivered.seq));
             return;
         }
-        let is_queued = self.position.pending.update(delivered.seq, |entry| {
+        if self.queue_undelivered(delivered.seq) && !self.is_ordered() {
+            self.roll_back_undelivered();
+        }
+    }
+
+    /// Queues a message for a delivery that replaces its last one in the count. Returns false if it needs none.
+    pub(super) fn queue_undelivered(&mut self, seq: u64) -> bool {
+        let is_queued = self.position.pending.update(seq, |entry| {
             let is_queued = entry.mark_queued();
             entry.undelivered += u32::from(is_queued);
             is_queued
-        });
-        if is_queued == Some(true) {
-            self.leader.redeliveries.push_back(delivered.seq);
-            if !self.is_ordered() {
-                self.roll_back_undelivered();
-            }
-        }
+        }) == Some(true);
+        self.leader.redeliveries.extend(is_queued.then_some(seq));
+        is_queued
     }
 
     /// Rolls back the latest deliveries that reached no subscriber, unless they were already proposed.
@@ -421,10 +427,8 @@ impl Consumer {
     }
 
     /// Ends all requests with a status.
-    pub(crate) fn cancel_requests(&mut self, status: &str, account: u32, out: &mut Effects) {
-        for request in self.leader.waiting.take_all() {
-            status::send(out, account, &request.inbox, status, None);
-        }
+    pub(crate) fn end_requests(&mut self, why: Ending, account: u32, out: &mut Effects) {
+        status::send_ending(out, account, self.leader.waiting.take_all(), why);
     }
 }
 

@@ -19,6 +19,7 @@ mod key_order;
 mod key_queues;
 mod key_rule;
 mod key_search;
+mod noting;
 mod number_list;
 mod pacing;
 mod passed_over;
@@ -36,6 +37,7 @@ mod state;
 mod status;
 mod survey;
 mod table;
+mod takeover;
 mod timer_sweep;
 mod timers;
 mod trend;
@@ -55,6 +57,7 @@ pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
 pub(crate) use start::InitialSearch;
 pub(crate) use state::StateDraft;
+pub(crate) use status::Ending;
 
 use crate::api::{Effects, StreamContext, StreamSetup, WallClock};
 use crate::encoding::binary::{push_string, Reader};
@@ -122,6 +125,9 @@ struct LeaderState {
     /// Delivery time of the oldest run.
     runs_since_ns: i64,
     waiting: WaitQueue,
+    noted: Option<Box<noting::Noted>>,
+    /// An earlier leader may have delivered the messages up to this sequence without logging that.
+    inherited_until: u64,
     requests: u32,
     push: PushState,
     pacing: pacing::Pacing,
@@ -436,7 +442,7 @@ impl Consumer {
     pub(crate) fn reset(&mut self, stream: u64) {
         self.position.reset(stream);
         self.leader.runs.clear();
-        self.leader.key_search = None;
+        (self.leader.key_search, self.leader.inherited_until) = (None, 0);
         (self.leader.stale_deliveries, self.leader.replaced) = Default::default();
         (self.leader.scanned_to, self.leader.has_scanned) = (0, false);
         self.leader.redeliveries.clear();

@@ -30,8 +30,9 @@ pub(super) struct Pin {
 
 impl Pin {
     /// Returns the pin as the next leader receives it.
-    pub(super) fn on_wall_clock(&self, clock: WallClock) -> Self {
-        Self { since_ns: clock.to_wall(self.since_ns), until_ns: clock.to_wall(self.until_ns), ..self.clone() }
+    pub(super) fn encode(&self, clock: WallClock) -> Vec<u8> {
+        let (since_ns, until_ns) = (clock.to_wall(self.since_ns), clock.to_wall(self.until_ns));
+        serde_json::to_vec(&Self { since_ns, until_ns, ..self.clone() }).unwrap_or_default()
     }
 }
 
@@ -109,7 +110,7 @@ impl Consumer {
         true
     }
 
-    /// Continues the pin that the previous leader has sent as a pull request without a reply subject.
+    /// Continues the previous leader's pin, which comes in a note or as a pull request without a reply subject.
     pub(super) fn adopt_pin(&mut self, body: &[u8], clock: WallClock, now_ns: i64) {
         if self.config.priority_policy == PriorityPolicy::PinnedClient && self.leader.pin.is_none() {
             let until_ns = now_ns.saturating_add(self.config.priority_timeout);

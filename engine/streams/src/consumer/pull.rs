@@ -68,6 +68,8 @@ pub(super) struct PullRequest {
     pub(super) priority: u8,
     /// A router holds the inbox, so the request is passed over.
     pub(super) is_held: bool,
+    /// The followers were sent its inbox.
+    pub(super) is_noted: bool,
     /// The requester's encoded `ReadScope`, unless it may read every subject.
     pub(super) read_scope: Option<Box<[u8]>>,
 }
@@ -105,6 +107,7 @@ impl PullRequest {
             min_ack_pending: options.min_ack_pending.max(0) as u64,
             priority: if is_json { options.priority as u8 } else { u8::MAX },
             is_held: false,
+            is_noted: false,
             read_scope: None,
         })
     }
@@ -253,6 +256,16 @@ impl WaitQueue {
     /// Returns when `tick_absent` next has work.
     pub(super) fn absent_due_ns(&self) -> i64 {
         self.absent.iter().map(|each| each.until_ns.min(each.request.watch_due_ns)).min().unwrap_or(NEVER)
+    }
+
+    /// Counts the requests, including those that are set aside.
+    pub(super) fn len(&self) -> usize {
+        self.list.len() + self.absent.len()
+    }
+
+    /// Iterates over the inboxes of all requests, including those that are set aside.
+    pub(super) fn inboxes(&self) -> impl Iterator<Item = &[u8]> {
+        self.list.iter().chain(self.absent.iter().map(|each| &each.request)).map(|request| &*request.inbox)
     }
 
     /// Removes all requests, including those that are set aside.

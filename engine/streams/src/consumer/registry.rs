@@ -12,7 +12,8 @@ use super::key_rule::KeyRule;
 use super::number_list::NumberList;
 use super::pull::NEVER;
 use super::table::ConsumerTable;
-use super::{Consumer, ConsumerContext};
+use super::takeover::Succession;
+use super::{Consumer, ConsumerContext, Ending};
 use crate::api::{Effects, StreamSetup, WallClock};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
@@ -53,6 +54,7 @@ pub(crate) struct Consumers {
     lookups: u64,
     /// The time of the entry that is being applied.
     entry_ns: i64,
+    pub(super) succession: Succession,
 }
 
 impl Consumers {
@@ -73,6 +75,7 @@ impl Consumers {
             matches: Vec::new(),
             lookups: 0,
             entry_ns: 0,
+            succession: Succession::default(),
         }
     }
 
@@ -168,6 +171,7 @@ impl Consumers {
         let number = *self.list.names().get(name)?;
         self.unindex(number);
         self.refiltered.remove(&number);
+        self.succession.on_deleted(number);
         let removed = self.list.remove(name);
         if self.timers.len() > 2 * self.list.len() + STALE_TIMERS_MAX {
             let list = &self.list;
@@ -474,6 +478,7 @@ impl Consumers {
             served += 1;
             let Some(consumer) = self.list.get_mut(number) else { continue };
             consumer.leader.queued = consumer.deliver(ctx);
+            self.succession.noting_term().into_iter().for_each(|term| consumer.send_notes(term, ctx));
             ctx.store.add_work(MESSAGE_WORK);
             if consumer.leader.queued {
                 self.ready.push(number);
@@ -499,12 +504,17 @@ impl Consumers {
 
     /// Returns the next deadline for `tick`.
     pub(crate) fn due_ns(&self) -> i64 {
+        self.timer_due_ns().min(self.succession.due_ns())
+    }
+
+    fn timer_due_ns(&self) -> i64 {
         self.timers.peek().map_or(NEVER, |Reverse((due_ns, _))| *due_ns)
     }
 
     /// Runs the timers that are due, until the step ends.
     pub(crate) fn tick<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        while self.due_ns() <= ctx.now_ns && !ctx.store.has_done(ctx.step) {
+        self.succession.tick(ctx.now_ns);
+        while self.timer_due_ns() <= ctx.now_ns && !ctx.store.has_done(ctx.step) {
             let Some(Reverse((due_ns, number))) = self.timers.pop() else { return };
             let Some(consumer) = self.list.get_mut(number) else { continue };
             if consumer.leader.scheduled_ns != due_ns {
@@ -524,9 +534,9 @@ impl Consumers {
         unrecorded.into_iter().for_each(|consumer| consumer.record_deliveries(out));
     }
 
-    /// Ends all pull requests with `status`.
-    pub(crate) fn cancel_requests(&mut self, status: &str, account: u32, out: &mut Effects) {
-        self.iter_mut().for_each(|consumer| consumer.cancel_requests(status, account, out));
+    /// Ends all pull requests with a status.
+    pub(crate) fn end_requests(&mut self, why: Ending, account: u32, out: &mut Effects) {
+        self.list.iter_unsaved_mut().for_each(|consumer| consumer.end_requests(why, account, out));
     }
 
     /// Sends all pull requests to the next leader.

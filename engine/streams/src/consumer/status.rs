@@ -1,10 +1,37 @@
 //! Header-only status messages sent to consumer clients.
 
+use std::collections::BTreeMap;
+
+use super::pull::PullRequest;
 use crate::api::{Address, Effects};
 use crate::encoding::headers::{push_line, push_number};
 
 /// Messages and bytes remaining in a pull request.
 pub(super) type Remaining = (i64, i64);
+
+pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
+
+/// Why all requests of a consumer end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    ConsumerDeleted,
+    LeadershipChange,
+    ServerShutdown,
+}
+
+/// Ends requests as nats-server does. It reports a deletion to each request, and the other causes once to each inbox.
+pub(super) fn send_ending(out: &mut Effects, account: u32, requests: impl Iterator<Item = PullRequest>, why: Ending) {
+    if why == Ending::ConsumerDeleted {
+        return requests.for_each(|request| send(out, account, &request.inbox, "409 Consumer Deleted", None));
+    }
+    let last_of_inbox: BTreeMap<_, _> = requests.map(|request| (request.inbox.clone(), request.remaining())).collect();
+    for (inbox, remaining) in last_of_inbox {
+        match why {
+            Ending::ServerShutdown => send(out, account, &inbox, "409 Server Shutdown", Some(remaining)),
+            _ => send(out, account, &inbox, LEADERSHIP_CHANGE, None),
+        }
+    }
+}
 
 /// Sends a status such as `404 No Messages`.
 pub(super) fn send(out: &mut Effects, account: u32, to: &[u8], status: &str, remaining: Option<Remaining>) {

@@ -39,6 +39,7 @@ impl Consumer {
             self.leader.stale_deliveries.due_ns(),
             self.leader.holds.due_ns(),
             self.pin_due_ns(),
+            self.list_due_ns(),
             self.idle_due_ns(),
         ]
         .into_iter()
@@ -160,7 +161,7 @@ impl Consumer {
         if let Some(pin) = &self.leader.pin {
             let mut message = begin_forward(&mut out.outgoing, account, setup.group);
             message.subject(push_subject);
-            message.payload(|out| out.extend(serde_json::to_vec(&pin.on_wall_clock(clock)).unwrap_or_default()));
+            message.payload(|out| out.extend(pin.encode(clock)));
         }
         for request in self.leader.waiting.take_all() {
             if request.no_wait && request.delivered > 0 {

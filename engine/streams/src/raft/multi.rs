@@ -538,6 +538,12 @@ impl<F: WalFiles> MultiRaft<F> {
         })
     }
 
+    /// Iterates over the other nodes that have a replica of a group.
+    pub fn other_nodes(&self, group: GroupId) -> impl Iterator<Item = u32> + '_ {
+        let peers = self.replicas.get(&group).into_iter().flat_map(|replica| replica.members().all());
+        peers.map(|peer| peer.node).filter(|&node| node != self.settings.node)
+    }
+
     /// Returns the role last reported in `Ready::roles`.
     pub fn role(&self, group: GroupId) -> Option<Role> {
         self.replicas.get(&group)?.role

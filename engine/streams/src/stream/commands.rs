@@ -12,6 +12,7 @@ use crate::api::{
     require, ApiError, Command, CommandReply, Effects, LoadResult, PurgeResult, Storage, StreamConfig, StreamContext,
 };
 use crate::backup::{iter_messages, propose_entries};
+use crate::consumer::Ending;
 use crate::retention::{Contents, Loading, Needed};
 use crate::sourcing::Sourcing;
 use crate::store::{BlockStorage, Step, Unfinished};
@@ -102,9 +103,13 @@ impl<B: BlockStorage> Stream<B> {
     pub fn submit_command(&mut self, command: Command, request_id: u64, now_ns: i64, out: &mut Effects) {
         let done = Ok(CommandReply::Done(()));
         let command = match command {
-            // These three change only the leader's state.
+            // These four change only the leader's state.
+            Command::EndInheritedPulls {} => {
+                self.end_inherited_pulls(now_ns, out);
+                return out.responses.push((request_id, done));
+            }
             Command::EndPulls {} => {
-                self.cancel_pull_requests("409 Consumer Deleted", out);
+                self.end_pulls(Ending::ConsumerDeleted, out);
                 return out.responses.push((request_id, done));
             }
             Command::Unpin { name, group } => {

@@ -3,7 +3,7 @@
 use super::command_records::{CommandV1, CreateConsumer, DeleteConsumer, Pause, Reset, SetState};
 use super::Stream;
 use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, StreamContext};
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, InitialSearch};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, Ending, InitialSearch};
 use crate::encoding::times::{format_time, parse_time};
 use crate::formats::Rule;
 use crate::retention::{Contents, Needed};
@@ -105,7 +105,7 @@ impl DeleteConsumer {
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
         let mut consumer = contents.consumers_mut().remove(&self.name).ok_or_else(consumer_not_found)?;
-        consumer.cancel_requests("409 Consumer Deleted", ctx.setup.account, ctx.out);
+        consumer.end_requests(Ending::ConsumerDeleted, ctx.setup.account, ctx.out);
         contents.on_consumer_deleted(&consumer, ctx);
         Ok(CommandReply::Done(()))
     }

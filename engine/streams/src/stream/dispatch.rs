@@ -3,7 +3,8 @@
 use natsfleet_core::role_link::stream_input;
 
 use super::Stream;
-use crate::api::Effects;
+use crate::api::{Effects, Note};
+use crate::consumer::Ending;
 use crate::entry::InboundMessage;
 use crate::query::Freshness;
 use crate::store::{BlockStorage, Unfinished};
@@ -67,7 +68,7 @@ impl<B: BlockStorage> Stream<B> {
             let (consumers, setup) = (self.contents.consumers_mut(), self.env.setup());
             match self.leader.forwards_pulls {
                 true => consumers.forward_requests(setup, self.env.clock(), now_ns, out),
-                false => consumers.cancel_requests("409 Leadership Change", setup.account, out),
+                false => consumers.end_requests(Ending::LeadershipChange, setup.account, out),
             }
         }
         self.env.set_leader(is_leader);
@@ -76,12 +77,47 @@ impl<B: BlockStorage> Stream<B> {
         self.dead_letters.outbox_mut().reset_attempts();
         self.sourcing.detach_all();
         self.contents.set_leader(is_leader, self.env.setup(), now_ns);
+        self.update_noting(out);
+        if is_leader {
+            let ctx = &mut self.env.context(out);
+            let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
+            consumers.take_over(&mut ctx);
+        }
+    }
+
+    pub(super) fn end_inherited_pulls(&mut self, now_ns: i64, out: &mut Effects) {
+        let has_followers = self.env.config().num_replicas > 1;
+        let ctx = &mut self.env.context(out);
+        let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
+        consumers.end_inherited_pulls(has_followers, &mut ctx);
+    }
+
+    /// Reports the term of the group's leader. A replica that is that leader calls this before `set_leader`, and one that
+    /// has led before calls it afterwards.
+    pub fn enter_term(&mut self, term: u64, is_own: bool, out: &mut Effects) {
+        self.contents.consumers_mut().enter_term(term, is_own, self.env.setup(), out);
+    }
+
+    /// Handles the [`Effects::notes`] of another replica.
+    pub fn handle_notes(&mut self, notes: &[Note<'_>], now_ns: i64, out: &mut Effects) {
+        let is_leader = self.env.is_leader();
+        let ctx = &mut self.env.context(out);
+        let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
+        consumers.handle_notes(notes, is_leader, &mut ctx);
+    }
+
+    /// A leader that hands over ends or forwards its requests itself, so its followers must not.
+    #[inline]
+    fn update_noting(&mut self, out: &mut Effects) {
+        let is_noting = self.env.is_leader() && !self.leader.transferring && self.env.config().num_replicas > 1;
+        self.contents.consumers_mut().set_noting(is_noting, self.env.setup(), out);
     }
 
     /// Suspends or resumes delivery for a leadership transfer. Suspending proposes the unrecorded deliveries, so that
     /// the next leader has them.
     pub fn set_transferring(&mut self, transferring: bool, out: &mut Effects) {
         self.leader.set_transferring(transferring);
+        self.update_noting(out);
         if transferring {
             self.record_deliveries(out);
         }
@@ -104,9 +140,13 @@ impl<B: BlockStorage> Stream<B> {
         self.leader.isolated = isolated;
     }
 
-    /// Ends all pull requests on shutdown or stream removal, with a status such as `409 Server Shutdown`.
-    pub fn cancel_pull_requests(&mut self, status: &str, out: &mut Effects) {
-        self.contents.consumers_mut().cancel_requests(status, self.env.setup().account, out);
+    /// Ends all pull requests with `409 Server Shutdown`.
+    pub fn announce_shutdown(&mut self, out: &mut Effects) {
+        self.end_pulls(Ending::ServerShutdown, out);
+    }
+
+    pub(super) fn end_pulls(&mut self, why: Ending, out: &mut Effects) {
+        self.contents.consumers_mut().end_requests(why, self.env.setup().account, out);
     }
 
     /// Handles a message on a stream or consumer subscription. Followers handle only direct gets, interest and pauses.
@@ -158,6 +198,7 @@ impl<B: BlockStorage> Stream<B> {
     /// receivers are backed up. Each consumer has a byte budget; [`Stream::next_due_ns`] reports remaining work.
     pub fn deliver(&mut self, now_ns: i64, out: &mut Effects) {
         if self.env.is_leader() && self.may_deliver() {
+            self.update_noting(out);
             let ctx = &mut self.env.context(out);
             let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
             consumers.deliver(&mut ctx);

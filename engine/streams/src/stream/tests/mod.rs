@@ -21,6 +21,7 @@ mod schedules;
 mod shapes;
 mod sourcing;
 mod survey;
+mod takeover;
 
 use proptest::prelude::*;
 use serde_json::{json, Value};

@@ -1,0 +1,234 @@
+//! What a new leader does for the clients of a predecessor that has crashed (ADR-0068).
+//!
+//! It ends the pull requests and continues the pins that the [notes](super::noting) name. It also accepts the acks of
+//! deliveries that the predecessor has not logged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ack::AckSubject;
+use super::pull::NEVER;
+use super::{status, Consumer, ConsumerContext, Consumers};
+use crate::api::{AckPolicy, Address, Effects, Note, NoteKind, StreamSetup};
+use crate::store::BlockStorage;
+
+/// For this long a new leader accepts its followers' notes, and tells the clients that reconnect. The router's watch of
+/// an inbox lasts as long.
+const TAKEOVER_NS: i64 = 8_000_000_000;
+/// An ack is accepted if at most this many messages before its own lack a logged delivery.
+const UNLOGGED_MAX: usize = 4096;
+/// The consumer number in the watch of an inherited inbox. No consumer has it.
+pub(super) const NO_CONSUMER: u32 = 0;
+
+#[derive(Debug, Default)]
+struct Clients {
+    inboxes: BTreeSet<Box<[u8]>>,
+    pin: Option<Box<[u8]>>,
+}
+
+#[derive(Debug, Default)]
+enum Takeover {
+    /// This replica leads, but a new request would not reach it yet.
+    Subscribing,
+    /// `told` has the inboxes that were sent the status, each with whether the router has reported its subscriber.
+    Telling { until_ns: i64, told: BTreeMap<Box<[u8]>, bool> },
+    #[default]
+    Over,
+}
+
+/// A replica's part in the exchange of notes.
+#[derive(Debug, Default)]
+pub(super) struct Succession {
+    /// The latest term of which this replica knows the leader.
+    term: u64,
+    /// This replica leads, and its followers keep its notes.
+    is_noting: bool,
+    /// What the notes say, by consumer number.
+    clients: BTreeMap<u32, Clients>,
+    takeover: Takeover,
+}
+
+impl Succession {
+    /// Returns the term for the notes that this replica must send, if any.
+    #[inline]
+    pub(super) fn noting_term(&self) -> Option<u64> {
+        self.is_noting.then_some(self.term)
+    }
+
+    pub(super) fn due_ns(&self) -> i64 {
+        match self.takeover {
+            Takeover::Telling { until_ns, .. } => until_ns,
+            Takeover::Subscribing | Takeover::Over => NEVER,
+        }
+    }
+
+    pub(super) fn tick(&mut self, now_ns: i64) {
+        if self.due_ns() <= now_ns {
+            self.takeover = Takeover::Over;
+        }
+    }
+
+    /// The leader has ended the requests of a deleted consumer.
+    pub(super) fn on_deleted(&mut self, number: u32) {
+        self.clients.remove(&number);
+    }
+
+    /// Tells an inbox that had no subscriber at first, or that only the router knew of.
+    pub(super) fn on_inbox_present(&mut self, inbox: &[u8], account: u32, out: &mut Effects) {
+        let Takeover::Telling { told, .. } = &mut self.takeover else { return };
+        if told.insert(inbox.into(), true) != Some(true) {
+            status::send(out, account, inbox, status::LEADERSHIP_CHANGE, None);
+        }
+    }
+}
+
+impl Consumers {
+    /// Notes the term of a known leader. A follower passes on what it knows of the previous one's clients, because the
+    /// new leader may have restarted since.
+    pub(crate) fn enter_term(&mut self, term: u64, is_own: bool, setup: &StreamSetup, out: &mut Effects) {
+        if std::mem::replace(&mut self.succession.term, term) == term || is_own {
+            return;
+        }
+        self.succession.takeover = Takeover::Over;
+        for (consumer, Clients { inboxes, pin }) in std::mem::take(&mut self.succession.clients) {
+            let note = Note { group: setup.group, term: 0, kind: NoteKind::Inbox, consumer, body: b"" };
+            inboxes.iter().for_each(|body| Note { body, ..note }.write(&mut out.notes));
+            pin.iter().for_each(|body| Note { kind: NoteKind::Pin, body, ..note }.write(&mut out.notes));
+        }
+    }
+
+    /// Starts or stops sending notes.
+    #[inline]
+    pub(crate) fn set_noting(&mut self, is_noting: bool, setup: &StreamSetup, out: &mut Effects) {
+        let term = self.succession.term;
+        let is_noting = is_noting && term > 0;
+        if std::mem::replace(&mut self.succession.is_noting, is_noting) == is_noting {
+            return;
+        }
+        if !is_noting {
+            self.list.iter_unsaved_mut().for_each(Consumer::forget_notes);
+            let note = Note { group: setup.group, term, kind: NoteKind::ForgetAll, consumer: NO_CONSUMER, body: b"" };
+            return note.write(&mut out.notes);
+        }
+        let has_clients = |consumer: &&Consumer| consumer.leader.waiting.len() > 0 || consumer.leader.pin.is_some();
+        let numbers: Vec<u32> = self.iter_after("").filter(has_clients).map(|consumer| consumer.number).collect();
+        numbers.into_iter().for_each(|number| self.wake(number));
+    }
+
+    pub(crate) fn handle_notes<B: BlockStorage>(
+        &mut self,
+        notes: &[Note<'_>],
+        is_leader: bool,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let Succession { term, clients, .. } = &mut self.succession;
+        for note in notes.iter().filter(|note| note.is_for_leader() || note.term == *term) {
+            match note.kind {
+                NoteKind::ForgetAll => clients.clear(),
+                NoteKind::Forget => _ = clients.remove(&note.consumer),
+                NoteKind::Inbox => _ = clients.entry(note.consumer).or_default().inboxes.insert(note.body.into()),
+                NoteKind::Pin => clients.entry(note.consumer).or_default().pin = Some(note.body.into()),
+            }
+        }
+        if is_leader {
+            self.act_on_notes(ctx);
+        }
+    }
+
+    /// Call when this replica has become the leader, before it handles any request.
+    pub(crate) fn take_over<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        let last_seq = ctx.store.totals().last_seq;
+        self.list.iter_unsaved_mut().for_each(|consumer| consumer.leader.inherited_until = last_seq);
+        self.succession.takeover = Takeover::Subscribing;
+        self.act_on_notes(ctx);
+    }
+
+    /// Without followers there are no notes, but the router knows the inboxes that it has watched for a crashed process.
+    pub(crate) fn end_inherited_pulls<B: BlockStorage>(
+        &mut self,
+        has_followers: bool,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        if !matches!(self.succession.takeover, Takeover::Subscribing) {
+            return;
+        }
+        self.succession.takeover = Takeover::Telling { until_ns: ctx.now_ns + TAKEOVER_NS, told: BTreeMap::new() };
+        self.act_on_notes(ctx);
+        if !has_followers {
+            ctx.out.ask_for_orphans(inherited_watch(ctx.setup));
+        }
+    }
+
+    fn act_on_notes<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        let mut all = std::mem::take(&mut self.succession.clients);
+        if matches!(self.succession.takeover, Takeover::Over) {
+            return;
+        }
+        for (&number, clients) in &mut all {
+            if let Some((pin, consumer)) = clients.pin.take().zip(self.list.get_mut(number)) {
+                consumer.adopt_pin(&pin, ctx.clock, ctx.now_ns);
+                self.wake(number);
+            }
+        }
+        let Takeover::Telling { told, .. } = &mut self.succession.takeover else {
+            self.succession.clients = all;
+            return;
+        };
+        for inbox in all.into_values().flat_map(|clients| clients.inboxes) {
+            if !told.contains_key(&inbox) {
+                ctx.out.probe_interest(inherited_watch(ctx.setup), &inbox, false);
+                status::send(ctx.out, ctx.setup.account, &inbox, status::LEADERSHIP_CHANGE, None);
+                told.insert(inbox, false);
+            }
+        }
+    }
+}
+
+fn inherited_watch(setup: &StreamSetup) -> Address {
+    Address { account: setup.account, watch: u64::from(setup.group) << 32 | u64::from(NO_CONSUMER) }
+}
+
+impl Consumer {
+    /// Makes a message pending whose delivery an earlier leader has not logged, and of which `ack` is the proof. The
+    /// messages before it may not have arrived, so they are delivered again as if for the first time.
+    #[cold]
+    pub(super) fn adopt_delivery<B: BlockStorage>(&mut self, ack: &AckSubject<'_>, ctx: &mut ConsumerContext<'_, B>) {
+        let Some(unlogged) = self.unlogged_deliveries(ack, ctx) else { return };
+        let now_ns = ctx.now_ns;
+        let due_ns = now_ns.saturating_add(self.config.ack_wait_for(1));
+        self.leader.num_pending = self.leader.num_pending.map(|count| count.saturating_sub(unlogged.len() as u64));
+        self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns);
+        for seq in unlogged {
+            let time_ns = if seq == ack.seq { ack.time_ns } else { 0 };
+            let (consumer_seq, _) = self.position.deliver((seq, time_ns), now_ns, |_| due_ns);
+            self.track_delivery(seq, consumer_seq, now_ns);
+            if seq != ack.seq {
+                self.queue_undelivered(seq);
+            }
+        }
+        self.record_deliveries(ctx.out);
+    }
+
+    /// Returns the messages up to that of `ack` which an earlier leader must have delivered.
+    fn unlogged_deliveries<B: BlockStorage>(
+        &mut self,
+        ack: &AckSubject<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) -> Option<Vec<u64>> {
+        // Otherwise the ack could be from before a reset, or for a deleted consumer of the same name.
+        let is_own = self.position.generation == 0 && ack.seq > self.replay_to;
+        let is_acceptable = !self.is_ordered() && (self.config.ack_policy == AckPolicy::Explicit || is_own);
+        if !is_acceptable || ctx.store.time_of(ack.seq).ok()? != Some(ack.time_ns) {
+            return None;
+        }
+        let (mut unlogged, mut last) = (Vec::new(), self.position.delivered.stream);
+        while last < ack.seq {
+            if unlogged.len() == UNLOGGED_MAX {
+                self.leader.inherited_until = last;
+                return None;
+            }
+            last = self.position.next_from(last + 1, &mut self.filter, ctx.store, ctx.step).ok()??;
+            unlogged.push(last);
+        }
+        (last == ack.seq).then_some(unlogged)
+    }
+}

@@ -1,0 +1,226 @@
+//! What clients get when a leader stops or crashes.
+
+use serde_json::{json, Value};
+
+use super::{text, Harness, Message, SECOND};
+use crate::api::Note;
+use crate::stream::{decode_messages, Effects, InboundKind};
+
+const LONG_PULL: &str = r#"{"batch":5,"expires":600000000000}"#;
+const CHANGE: &str = "409 Leadership Change";
+const MILLISECOND: i64 = SECOND / 1000;
+
+fn replicated() -> Value {
+    json!({"num_replicas": 3})
+}
+
+impl Harness {
+    fn leading(consumer: Value) -> Self {
+        let mut leader = Self::new(replicated());
+        leader.now_ns = 1_800_000_000 * SECOND; // an ack subject has no earlier timestamp than 2001
+        leader.stream.enter_term(1, true, &mut leader.out);
+        leader.consumer(consumer);
+        leader
+    }
+
+    /// Returns a replica that has the leader's log, and has not received any note.
+    fn restarted_follower(&self) -> Self {
+        let (now_ns, log) = (self.now_ns, self.log.clone());
+        let mut follower =
+            Self { stream: self.replay_log(replicated()), now_ns, out: Effects::default(), log, request_id: 0 };
+        follower.stream.enter_term(1, false, &mut follower.out);
+        follower
+    }
+
+    fn informed_follower(&mut self) -> Self {
+        self.run();
+        let mut follower = self.restarted_follower();
+        follower.receive_notes_of(self);
+        follower
+    }
+
+    fn receive_notes_of(&mut self, sender: &Self) {
+        let notes: Vec<Note<'_>> = Note::read_all(&sender.out.notes).collect();
+        self.stream.handle_notes(&notes, self.now_ns, &mut self.out);
+    }
+
+    fn elected(mut self) -> Self {
+        self.stream.enter_term(2, true, &mut self.out);
+        self.stream.set_leader(true, self.now_ns, &mut self.out);
+        assert_eq!(self.sent(), [], "a new pull would not reach this leader yet");
+        self.command(json!({"end_inherited_pulls": {}})).unwrap();
+        self
+    }
+
+    /// Returns each status with its inbox.
+    fn statuses(&mut self) -> Vec<String> {
+        let status = |headers: &str| headers.trim_start_matches("NATS/1.0 ").trim_end().replace("\r\n", ", ");
+        self.sent().iter().map(|(inbox, _, headers, _)| format!("{inbox}: {}", status(headers))).collect()
+    }
+
+    fn report_inbox(&mut self, inbox: &str, is_present: bool) {
+        let payload = [&(2u64 << 32).to_le_bytes()[..], &[1][..usize::from(is_present)]].concat();
+        self.inject(InboundKind::InboxGone, inbox, "", &payload);
+    }
+
+    fn is_confirmed(&mut self, delivery: &Message) -> bool {
+        self.inject(InboundKind::Ack, delivery.1.split('@').next().unwrap(), "confirmation", b"+ACK");
+        self.sent().iter().any(|message| message.0 == "confirmation")
+    }
+
+    /// Returns the payload and the delivery count of each message that a pull gets.
+    fn deliveries(&mut self) -> Vec<String> {
+        let count = |reply: &str| reply.split('.').nth(4).unwrap().to_string();
+        self.fetch("100").iter().map(|message| format!("{}x{}", message.3, count(&message.1))).collect()
+    }
+}
+
+#[test]
+fn stop_tells_each_inbox_once_with_the_pending_counts() {
+    let mut leader = Harness::leading(json!({}));
+    ["a", "a", "b"].into_iter().for_each(|inbox| leader.pull(inbox, LONG_PULL));
+    leader.run();
+    leader.stream.announce_shutdown(&mut leader.out);
+    leader.stream.set_transferring(true, &mut leader.out);
+    let status = "409 Server Shutdown, Nats-Pending-Messages: 5, Nats-Pending-Bytes: 0";
+    assert_eq!(leader.statuses(), [format!("a: {status}"), format!("b: {status}")]);
+    assert_eq!(leader.informed_follower().elected().sent(), []);
+}
+
+#[test]
+fn successor_tells_each_waiting_inbox_once() {
+    let mut leader = Harness::leading(json!({}));
+    let entries = leader.log.len();
+    ["a", "a", "b"].into_iter().for_each(|inbox| leader.pull(inbox, LONG_PULL));
+    let (mut other, mut successor) = (leader.informed_follower(), leader.informed_follower().elected());
+    assert_eq!(leader.log.len(), entries, "a pull needs no entry");
+    assert_eq!(successor.statuses(), [format!("a: {CHANGE}"), format!("b: {CHANGE}")]);
+    other.stream.enter_term(2, false, &mut other.out);
+    successor.receive_notes_of(&other);
+    assert_eq!(successor.sent(), []);
+    assert_eq!(other.elected().sent(), [], "it has passed the inboxes on");
+}
+
+#[test]
+fn successor_that_has_restarted_learns_the_inboxes_from_a_follower() {
+    let mut leader = Harness::leading(json!({}));
+    leader.pull("a", LONG_PULL);
+    let mut other = leader.informed_follower();
+    other.stream.enter_term(2, false, &mut other.out);
+    for (delay_ns, expected) in [(SECOND, vec![format!("a: {CHANGE}")]), (60 * SECOND, vec![])] {
+        let mut successor = leader.restarted_follower().elected();
+        successor.advance(delay_ns);
+        successor.receive_notes_of(&other);
+        assert_eq!(successor.statuses(), expected);
+    }
+}
+
+#[test]
+fn lost_notes_are_repeated() {
+    let mut leader = Harness::leading(json!({}));
+    leader.pull("a", LONG_PULL);
+    (0..10).for_each(|_| leader.advance(100 * MILLISECOND));
+    leader.out.notes.clear();
+    (0..50).for_each(|_| leader.advance(100 * MILLISECOND));
+    assert_eq!(leader.informed_follower().elected().statuses(), [format!("a: {CHANGE}")]);
+}
+
+#[test]
+fn finished_requests_are_forgotten_and_then_cost_nothing() {
+    let mut leader = Harness::leading(json!({"ack_policy": "none"}));
+    leader.pull("served", "1");
+    leader.pull("expired", r#"{"batch":1,"expires":100000000}"#);
+    leader.run();
+    leader.fill(1);
+    (0..10).for_each(|_| leader.advance(100 * MILLISECOND));
+    assert_eq!(leader.informed_follower().elected().sent(), []);
+    leader.out.notes.clear();
+    leader.advance(60 * SECOND);
+    assert!(leader.out.notes.is_empty());
+}
+
+#[test]
+fn busy_client_is_told_although_none_of_its_requests_has_waited() {
+    let mut leader = Harness::leading(json!({"ack_policy": "none"}));
+    leader.fill(20);
+    for _ in 0..10 {
+        assert_eq!(leader.fetch("1").len(), 1);
+        leader.advance(100 * MILLISECOND);
+    }
+    assert_eq!(leader.informed_follower().elected().statuses(), [format!("inbox: {CHANGE}")]);
+}
+
+#[test]
+fn handover_withdraws_the_notes_until_it_fails() {
+    let mut leader = Harness::leading(json!({}));
+    leader.pull("a", LONG_PULL);
+    leader.run();
+    leader.stream.set_transferring(true, &mut leader.out);
+    assert_eq!(leader.informed_follower().elected().sent(), []);
+    leader.stream.set_transferring(false, &mut leader.out);
+    assert_eq!(leader.informed_follower().elected().statuses(), [format!("a: {CHANGE}")]);
+}
+
+#[test]
+fn client_that_reconnects_after_the_election_is_told_then() {
+    let mut leader = Harness::leading(json!({}));
+    leader.pull("a", LONG_PULL);
+    let mut successor = leader.informed_follower().elected();
+    assert!(decode_messages(&successor.out.outgoing).any(|each| each.is_probe && text(each.subject) == "a"));
+    successor.sent();
+    for expected in [vec![format!("a: {CHANGE}")], vec![]] {
+        successor.report_inbox("a", false);
+        successor.report_inbox("a", true);
+        assert_eq!(successor.statuses(), expected);
+    }
+}
+
+#[test]
+fn pin_outlasts_a_crash() {
+    let pinned = json!({"priority_policy": "pinned_client", "priority_groups": ["g"], "priority_timeout": 60 * SECOND});
+    let mut leader = Harness::leading(pinned);
+    leader.fill(2);
+    let first = leader.fetch(r#"{"batch":1,"group":"g"}"#).remove(0);
+    let id = first.2.lines().find_map(|line| line.strip_prefix("Nats-Pin-Id: ")).unwrap();
+    leader.ack(&first, "+ACK");
+    let mut successor = leader.informed_follower().elected();
+    successor.sent();
+    successor.pull("standby", r#"{"batch":1,"group":"g"}"#);
+    let sent = successor.fetch(&format!(r#"{{"batch":1,"group":"g","id":"{id}"}}"#));
+    assert_eq!(sent.iter().map(|message| (&*message.0, &*message.3)).collect::<Vec<_>>(), [("inbox", "2")]);
+}
+
+#[test]
+fn ack_of_an_unlogged_delivery_is_confirmed() {
+    for (policy, left) in [("explicit", &["1x1", "5x1"][..]), ("all", &["5x1"])] {
+        let mut leader = Harness::leading(json!({"ack_policy": policy, "max_deliver": 1, "filter_subject": "a.1"}));
+        leader.fill(5);
+        let sent = leader.fetch("3");
+        let mut successor = leader.restarted_follower().elected();
+        assert!(successor.is_confirmed(&sent[1]), "{policy}");
+        assert_eq!(successor.deliveries(), left, "{policy}");
+        assert_eq!(successor.counts()[1..], [left.len() as u64, 0, 0], "{policy}");
+    }
+}
+
+#[test]
+fn ack_from_before_a_reset_makes_no_leader_skip_messages() {
+    let mut leader = Harness::leading(json!({"ack_policy": "all"}));
+    leader.fill(2);
+    let sent = leader.fetch("2");
+    leader.command(json!({"reset": {"name": "c", "seq": 1}})).unwrap();
+    for mut each in [leader.restarted_follower().elected(), leader] {
+        assert!(!each.is_confirmed(&sent[1]));
+        assert_eq!(each.deliveries(), ["1x1", "2x1"]);
+    }
+}
+
+#[test]
+fn ack_with_another_timestamp_is_no_proof_of_a_delivery() {
+    let mut leader = Harness::leading(json!({}));
+    leader.fill(1);
+    let mut successor = leader.restarted_follower().elected();
+    let forged = (String::new(), "$JS.ACK.S.c.1.1.1.1700000000000000000.0".to_string(), String::new(), String::new());
+    assert!(!successor.is_confirmed(&forged));
+    assert_eq!(successor.deliveries(), ["1x1"]);
+}
