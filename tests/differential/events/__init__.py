@@ -1,0 +1,1 @@
+"""Compares what waiting clients see of stops, crashes and other events on natsfleet and on nats-server."""
