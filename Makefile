@@ -130,12 +130,13 @@ test-docker: build tools wheel ## Run the container tests on this host's Docker 
 test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHONS, the first also with the lowest dependencies
 	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
 
-oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies and migrations with it
+oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --count 5000 --jobs 2
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.placement --count 1000 --jobs 8
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
+	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.events
 	$(BIN)/python -m tests.operations.generated_migrations --count 200
 
 faults: check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
@@ -148,6 +149,7 @@ faults: check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 3 --dist worksteal -m "long and not real" tests
 	$(BIN)/python -m pytest -q -n 2 -rP -o faulthandler_timeout=0 tests/operations/previous_release.py
 	$(BIN)/python -m tests.faults.planned
+	$(BIN)/python -m tests.faults.next_job --kills 100
 	$(BIN)/python -m tests.faults.history --faults 500 --jobs 6
 	$(BIN)/python -m tests.differential.jetstream.restores --count 2000 --jobs 8
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
