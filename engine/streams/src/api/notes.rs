@@ -27,7 +27,7 @@ pub(crate) enum NoteKind {
 pub struct Note<'a> {
     /// The stream's Raft group.
     pub group: u32,
-    /// The term of the leader that has sent it, or 0 if a follower passes it on to that leader's successor.
+    /// The term of the leader that has sent it, or 0 if a replica passes it on to that leader's successor.
     pub(crate) term: u64,
     pub(crate) kind: NoteKind,
     pub(crate) consumer: u32,

@@ -504,17 +504,12 @@ impl Consumers {
 
     /// Returns the next deadline for `tick`.
     pub(crate) fn due_ns(&self) -> i64 {
-        self.timer_due_ns().min(self.succession.due_ns())
-    }
-
-    fn timer_due_ns(&self) -> i64 {
         self.timers.peek().map_or(NEVER, |Reverse((due_ns, _))| *due_ns)
     }
 
     /// Runs the timers that are due, until the step ends.
     pub(crate) fn tick<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        self.succession.tick(ctx.now_ns);
-        while self.timer_due_ns() <= ctx.now_ns && !ctx.store.has_done(ctx.step) {
+        while self.due_ns() <= ctx.now_ns && !ctx.store.has_done(ctx.step) {
             let Some(Reverse((due_ns, number))) = self.timers.pop() else { return };
             let Some(consumer) = self.list.get_mut(number) else { continue };
             if consumer.leader.scheduled_ns != due_ns {

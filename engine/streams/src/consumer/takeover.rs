@@ -6,14 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ack::AckSubject;
-use super::pull::NEVER;
-use super::{status, Consumer, ConsumerContext, Consumers};
-use crate::api::{AckPolicy, Address, Effects, Note, NoteKind, StreamSetup};
+use super::{status, Consumer, ConsumerContext, Consumers, Ending};
+use crate::api::{AckPolicy, Address, Effects, Note, NoteKind, StreamSetup, WallClock};
 use crate::store::BlockStorage;
 
-/// For this long a new leader accepts its followers' notes, and tells the clients that reconnect. The router's watch of
-/// an inbox lasts as long.
-const TAKEOVER_NS: i64 = 8_000_000_000;
+/// A pin that a follower passes on later than this after the election has probably been replaced.
+const PIN_DELAY_MAX_NS: i64 = 5_000_000_000;
 /// An ack is accepted if at most this many messages before its own lack a logged delivery.
 const UNLOGGED_MAX: usize = 4096;
 /// The consumer number in the watch of an inherited inbox. No consumer has it.
@@ -25,14 +23,13 @@ struct Clients {
     pin: Option<Box<[u8]>>,
 }
 
-#[derive(Debug, Default)]
-enum Takeover {
-    /// This replica leads, but a new request would not reach it yet.
-    Subscribing,
-    /// `told` has the inboxes that were sent the status, each with whether the router has reported its subscriber.
-    Telling { until_ns: i64, told: BTreeMap<Box<[u8]>, bool> },
-    #[default]
-    Over,
+/// A leader's progress with the clients of earlier terms.
+#[derive(Debug)]
+struct Takeover {
+    since_ns: i64,
+    /// A new request would reach this leader.
+    has_subscribed: bool,
+    told: BTreeSet<Box<[u8]>>,
 }
 
 /// A replica's part in the exchange of notes.
@@ -44,7 +41,7 @@ pub(super) struct Succession {
     is_noting: bool,
     /// What the notes say, by consumer number.
     clients: BTreeMap<u32, Clients>,
-    takeover: Takeover,
+    takeover: Option<Box<Takeover>>,
 }
 
 impl Succession {
@@ -54,28 +51,14 @@ impl Succession {
         self.is_noting.then_some(self.term)
     }
 
-    pub(super) fn due_ns(&self) -> i64 {
-        match self.takeover {
-            Takeover::Telling { until_ns, .. } => until_ns,
-            Takeover::Subscribing | Takeover::Over => NEVER,
-        }
-    }
-
-    pub(super) fn tick(&mut self, now_ns: i64) {
-        if self.due_ns() <= now_ns {
-            self.takeover = Takeover::Over;
-        }
-    }
-
     /// The leader has ended the requests of a deleted consumer.
     pub(super) fn on_deleted(&mut self, number: u32) {
         self.clients.remove(&number);
     }
 
-    /// Tells an inbox that had no subscriber at first, or that only the router knew of.
+    /// Ends the inherited requests of an inbox for which the router has reported a subscriber.
     pub(super) fn on_inbox_present(&mut self, inbox: &[u8], account: u32, out: &mut Effects) {
-        let Takeover::Telling { told, .. } = &mut self.takeover else { return };
-        if told.insert(inbox.into(), true) != Some(true) {
+        if self.takeover.as_mut().is_some_and(|takeover| takeover.told.insert(inbox.into())) {
             status::send(out, account, inbox, status::LEADERSHIP_CHANGE, None);
         }
     }
@@ -88,7 +71,6 @@ impl Consumers {
         if std::mem::replace(&mut self.succession.term, term) == term || is_own {
             return;
         }
-        self.succession.takeover = Takeover::Over;
         for (consumer, Clients { inboxes, pin }) in std::mem::take(&mut self.succession.clients) {
             let note = Note { group: setup.group, term: 0, kind: NoteKind::Inbox, consumer, body: b"" };
             inboxes.iter().for_each(|body| Note { body, ..note }.write(&mut out.notes));
@@ -109,17 +91,12 @@ impl Consumers {
             let note = Note { group: setup.group, term, kind: NoteKind::ForgetAll, consumer: NO_CONSUMER, body: b"" };
             return note.write(&mut out.notes);
         }
-        let has_clients = |consumer: &&Consumer| consumer.leader.waiting.len() > 0 || consumer.leader.pin.is_some();
-        let numbers: Vec<u32> = self.iter_after("").filter(has_clients).map(|consumer| consumer.number).collect();
+        let with_clients = self.iter_after("").filter(|consumer| consumer.has_clients());
+        let numbers: Vec<u32> = with_clients.map(|consumer| consumer.number).collect();
         numbers.into_iter().for_each(|number| self.wake(number));
     }
 
-    pub(crate) fn handle_notes<B: BlockStorage>(
-        &mut self,
-        notes: &[Note<'_>],
-        is_leader: bool,
-        ctx: &mut ConsumerContext<'_, B>,
-    ) {
+    pub(crate) fn handle_notes<B: BlockStorage>(&mut self, notes: &[Note<'_>], ctx: &mut ConsumerContext<'_, B>) {
         let Succession { term, clients, .. } = &mut self.succession;
         for note in notes.iter().filter(|note| note.is_for_leader() || note.term == *term) {
             match note.kind {
@@ -129,8 +106,20 @@ impl Consumers {
                 NoteKind::Pin => clients.entry(note.consumer).or_default().pin = Some(note.body.into()),
             }
         }
-        if is_leader {
-            self.act_on_notes(ctx);
+        self.act_on_notes(ctx);
+    }
+
+    /// Call when this replica stops leading. The successor ends the requests that it can know of, so that no inbox is
+    /// told twice.
+    pub(crate) fn step_down(&mut self, account: u32, clock: WallClock, out: &mut Effects) {
+        self.succession.takeover = None;
+        if !std::mem::take(&mut self.succession.is_noting) {
+            return self.end_requests(Ending::LeadershipChange, account, out);
+        }
+        for Consumer { number, leader, .. } in self.list.iter().filter(|consumer| consumer.has_clients()) {
+            let clients = self.succession.clients.entry(*number).or_default();
+            clients.inboxes.extend(leader.waiting.inboxes().map(Box::from));
+            clients.pin = leader.pin.as_ref().map(|pin| pin.encode(clock).into());
         }
     }
 
@@ -138,7 +127,8 @@ impl Consumers {
     pub(crate) fn take_over<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         let last_seq = ctx.store.totals().last_seq;
         self.list.iter_unsaved_mut().for_each(|consumer| consumer.leader.inherited_until = last_seq);
-        self.succession.takeover = Takeover::Subscribing;
+        let takeover = Takeover { since_ns: ctx.now_ns, has_subscribed: false, told: BTreeSet::new() };
+        self.succession.takeover = Some(Box::new(takeover));
         self.act_on_notes(ctx);
     }
 
@@ -148,38 +138,31 @@ impl Consumers {
         has_followers: bool,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
-        if !matches!(self.succession.takeover, Takeover::Subscribing) {
-            return;
-        }
-        self.succession.takeover = Takeover::Telling { until_ns: ctx.now_ns + TAKEOVER_NS, told: BTreeMap::new() };
+        self.succession.takeover.iter_mut().for_each(|takeover| takeover.has_subscribed = true);
         self.act_on_notes(ctx);
         if !has_followers {
             ctx.out.ask_for_orphans(inherited_watch(ctx.setup));
         }
     }
 
+    /// Continues the pins, and has the router report the inboxes as soon as they have a subscriber.
     fn act_on_notes<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let mut all = std::mem::take(&mut self.succession.clients);
-        if matches!(self.succession.takeover, Takeover::Over) {
-            return;
-        }
-        for (&number, clients) in &mut all {
-            if let Some((pin, consumer)) = clients.pin.take().zip(self.list.get_mut(number)) {
+        let Succession { takeover: Some(takeover), clients, .. } = &mut self.succession else { return };
+        let mut pinned = Vec::new();
+        for (&number, Clients { pin, .. }) in clients.iter_mut() {
+            let pin = pin.take().filter(|_| ctx.now_ns < takeover.since_ns + PIN_DELAY_MAX_NS);
+            if let Some((pin, consumer)) = pin.zip(self.list.get_mut(number)) {
                 consumer.adopt_pin(&pin, ctx.clock, ctx.now_ns);
-                self.wake(number);
+                pinned.push(number);
             }
         }
-        let Takeover::Telling { told, .. } = &mut self.succession.takeover else {
-            self.succession.clients = all;
-            return;
-        };
-        for inbox in all.into_values().flat_map(|clients| clients.inboxes) {
-            if !told.contains_key(&inbox) {
-                ctx.out.probe_interest(inherited_watch(ctx.setup), &inbox, false);
-                status::send(ctx.out, ctx.setup.account, &inbox, status::LEADERSHIP_CHANGE, None);
-                told.insert(inbox, false);
+        if takeover.has_subscribed {
+            let inboxes = std::mem::take(clients).into_values().flat_map(|clients| clients.inboxes);
+            for inbox in inboxes.filter(|inbox| !takeover.told.contains(inbox)) {
+                ctx.out.probe_interest(inherited_watch(ctx.setup), &inbox, true);
             }
         }
+        pinned.into_iter().for_each(|number| self.wake(number));
     }
 }
 
@@ -188,6 +171,10 @@ fn inherited_watch(setup: &StreamSetup) -> Address {
 }
 
 impl Consumer {
+    fn has_clients(&self) -> bool {
+        self.leader.waiting.len() > 0 || self.leader.pin.is_some()
+    }
+
     /// Makes a message pending whose delivery an earlier leader has not logged, and of which `ack` is the proof. The
     /// messages before it may not have arrived, so they are delivered again as if for the first time.
     #[cold]

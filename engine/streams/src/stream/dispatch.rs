@@ -66,10 +66,10 @@ impl<B: BlockStorage> Stream<B> {
     pub fn set_leader(&mut self, is_leader: bool, now_ns: i64, out: &mut Effects) {
         if self.env.is_leader() && !is_leader {
             let (consumers, setup) = (self.contents.consumers_mut(), self.env.setup());
-            match self.leader.forwards_pulls {
-                true => consumers.forward_requests(setup, self.env.clock(), now_ns, out),
-                false => consumers.end_requests(Ending::LeadershipChange, setup.account, out),
+            if self.leader.forwards_pulls {
+                consumers.forward_requests(setup, self.env.clock(), now_ns, out);
             }
+            consumers.step_down(setup.account, self.env.clock(), out);
         }
         self.env.set_leader(is_leader);
         self.leader.reset();
@@ -100,10 +100,9 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Handles the [`Effects::notes`] of another replica.
     pub fn handle_notes(&mut self, notes: &[Note<'_>], now_ns: i64, out: &mut Effects) {
-        let is_leader = self.env.is_leader();
         let ctx = &mut self.env.context(out);
         let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
-        consumers.handle_notes(notes, is_leader, &mut ctx);
+        consumers.handle_notes(notes, &mut ctx);
     }
 
     /// A leader that hands over ends or forwards its requests itself, so its followers must not.

@@ -8,6 +8,7 @@ use crate::stream::{decode_messages, Effects, InboundKind};
 
 const LONG_PULL: &str = r#"{"batch":5,"expires":600000000000}"#;
 const CHANGE: &str = "409 Leadership Change";
+const NONE: [&str; 0] = [];
 const MILLISECOND: i64 = SECOND / 1000;
 
 fn replicated() -> Value {
@@ -47,20 +48,24 @@ impl Harness {
     fn elected(mut self) -> Self {
         self.stream.enter_term(2, true, &mut self.out);
         self.stream.set_leader(true, self.now_ns, &mut self.out);
-        assert_eq!(self.sent(), [], "a new pull would not reach this leader yet");
+        assert_eq!(self.statuses(), NONE, "a new pull would not reach this leader yet");
         self.command(json!({"end_inherited_pulls": {}})).unwrap();
         self
     }
 
-    /// Returns each status with its inbox.
-    fn statuses(&mut self) -> Vec<String> {
-        let status = |headers: &str| headers.trim_start_matches("NATS/1.0 ").trim_end().replace("\r\n", ", ");
-        self.sent().iter().map(|(inbox, _, headers, _)| format!("{inbox}: {}", status(headers))).collect()
+    /// Returns the inboxes for which the router is to report a subscriber.
+    fn awaited_inboxes(&self) -> Vec<String> {
+        let probes = decode_messages(&self.out.outgoing).filter(|each| each.is_probe && each.payload == [1]);
+        probes.map(|probe| text(probe.subject)).collect()
     }
 
-    fn report_inbox(&mut self, inbox: &str, is_present: bool) {
-        let payload = [&(2u64 << 32).to_le_bytes()[..], &[1][..usize::from(is_present)]].concat();
-        self.inject(InboundKind::InboxGone, inbox, "", &payload);
+    /// Returns each status with its inbox, if all inboxes have a subscriber.
+    fn statuses(&mut self) -> Vec<String> {
+        for inbox in self.awaited_inboxes() {
+            self.inject(InboundKind::InboxGone, &inbox, "", &[&(2u64 << 32).to_le_bytes()[..], &[1]].concat());
+        }
+        let status = |headers: &str| headers.trim_start_matches("NATS/1.0 ").trim_end().replace("\r\n", ", ");
+        self.sent().iter().map(|(inbox, _, headers, _)| format!("{inbox}: {}", status(headers))).collect()
     }
 
     fn is_confirmed(&mut self, delivery: &Message) -> bool {
@@ -69,7 +74,7 @@ impl Harness {
     }
 
     /// Returns the payload and the delivery count of each message that a pull gets.
-    fn deliveries(&mut self) -> Vec<String> {
+    fn counted_payloads(&mut self) -> Vec<String> {
         let count = |reply: &str| reply.split('.').nth(4).unwrap().to_string();
         self.fetch("100").iter().map(|message| format!("{}x{}", message.3, count(&message.1))).collect()
     }
@@ -84,7 +89,7 @@ fn stop_tells_each_inbox_once_with_the_pending_counts() {
     leader.stream.set_transferring(true, &mut leader.out);
     let status = "409 Server Shutdown, Nats-Pending-Messages: 5, Nats-Pending-Bytes: 0";
     assert_eq!(leader.statuses(), [format!("a: {status}"), format!("b: {status}")]);
-    assert_eq!(leader.informed_follower().elected().sent(), []);
+    assert_eq!(leader.informed_follower().elected().statuses(), NONE);
 }
 
 #[test]
@@ -97,8 +102,8 @@ fn successor_tells_each_waiting_inbox_once() {
     assert_eq!(successor.statuses(), [format!("a: {CHANGE}"), format!("b: {CHANGE}")]);
     other.stream.enter_term(2, false, &mut other.out);
     successor.receive_notes_of(&other);
-    assert_eq!(successor.sent(), []);
-    assert_eq!(other.elected().sent(), [], "it has passed the inboxes on");
+    assert_eq!(successor.statuses(), NONE);
+    assert_eq!(other.elected().statuses(), NONE, "it has passed the inboxes on");
 }
 
 #[test]
@@ -107,12 +112,9 @@ fn successor_that_has_restarted_learns_the_inboxes_from_a_follower() {
     leader.pull("a", LONG_PULL);
     let mut other = leader.informed_follower();
     other.stream.enter_term(2, false, &mut other.out);
-    for (delay_ns, expected) in [(SECOND, vec![format!("a: {CHANGE}")]), (60 * SECOND, vec![])] {
-        let mut successor = leader.restarted_follower().elected();
-        successor.advance(delay_ns);
-        successor.receive_notes_of(&other);
-        assert_eq!(successor.statuses(), expected);
-    }
+    let mut successor = leader.restarted_follower().elected();
+    successor.receive_notes_of(&other);
+    assert_eq!(successor.statuses(), [format!("a: {CHANGE}")]);
 }
 
 #[test]
@@ -133,7 +135,7 @@ fn finished_requests_are_forgotten_and_then_cost_nothing() {
     leader.run();
     leader.fill(1);
     (0..10).for_each(|_| leader.advance(100 * MILLISECOND));
-    assert_eq!(leader.informed_follower().elected().sent(), []);
+    assert_eq!(leader.informed_follower().elected().statuses(), NONE);
     leader.out.notes.clear();
     leader.advance(60 * SECOND);
     assert!(leader.out.notes.is_empty());
@@ -156,23 +158,25 @@ fn handover_withdraws_the_notes_until_it_fails() {
     leader.pull("a", LONG_PULL);
     leader.run();
     leader.stream.set_transferring(true, &mut leader.out);
-    assert_eq!(leader.informed_follower().elected().sent(), []);
+    assert_eq!(leader.informed_follower().elected().statuses(), NONE);
     leader.stream.set_transferring(false, &mut leader.out);
     assert_eq!(leader.informed_follower().elected().statuses(), [format!("a: {CHANGE}")]);
 }
 
 #[test]
-fn client_that_reconnects_after_the_election_is_told_then() {
+fn leader_that_was_cut_off_leaves_its_inboxes_to_the_successor() {
     let mut leader = Harness::leading(json!({}));
-    leader.pull("a", LONG_PULL);
+    leader.pull("told", LONG_PULL);
     let mut successor = leader.informed_follower().elected();
-    assert!(decode_messages(&successor.out.outgoing).any(|each| each.is_probe && text(each.subject) == "a"));
-    successor.sent();
-    for expected in [vec![format!("a: {CHANGE}")], vec![]] {
-        successor.report_inbox("a", false);
-        successor.report_inbox("a", true);
-        assert_eq!(successor.statuses(), expected);
-    }
+    assert_eq!(successor.statuses(), [format!("told: {CHANGE}")]);
+    leader.pull("cut-off", LONG_PULL);
+    leader.stream.set_leader(false, leader.now_ns, &mut leader.out);
+    assert_eq!(leader.statuses(), NONE);
+    leader.out.notes.clear();
+    leader.stream.enter_term(2, false, &mut leader.out);
+    successor.advance(600 * SECOND);
+    successor.receive_notes_of(&leader);
+    assert_eq!(successor.statuses(), [format!("cut-off: {CHANGE}")]);
 }
 
 #[test]
@@ -198,7 +202,7 @@ fn ack_of_an_unlogged_delivery_is_confirmed() {
         let sent = leader.fetch("3");
         let mut successor = leader.restarted_follower().elected();
         assert!(successor.is_confirmed(&sent[1]), "{policy}");
-        assert_eq!(successor.deliveries(), left, "{policy}");
+        assert_eq!(successor.counted_payloads(), left, "{policy}");
         assert_eq!(successor.counts()[1..], [left.len() as u64, 0, 0], "{policy}");
     }
 }
@@ -211,7 +215,7 @@ fn ack_from_before_a_reset_makes_no_leader_skip_messages() {
     leader.command(json!({"reset": {"name": "c", "seq": 1}})).unwrap();
     for mut each in [leader.restarted_follower().elected(), leader] {
         assert!(!each.is_confirmed(&sent[1]));
-        assert_eq!(each.deliveries(), ["1x1", "2x1"]);
+        assert_eq!(each.counted_payloads(), ["1x1", "2x1"]);
     }
 }
 
@@ -222,5 +226,5 @@ fn ack_with_another_timestamp_is_no_proof_of_a_delivery() {
     let mut successor = leader.restarted_follower().elected();
     let forged = (String::new(), "$JS.ACK.S.c.1.1.1.1700000000000000000.0".to_string(), String::new(), String::new());
     assert!(!successor.is_confirmed(&forged));
-    assert_eq!(successor.deliveries(), ["1x1"]);
+    assert_eq!(successor.counted_payloads(), ["1x1"]);
 }
