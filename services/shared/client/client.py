@@ -36,6 +36,7 @@ from services.shared.wire.client_protocol import (
     parse_message_line,
     split_line,
 )
+from services.shared.wire.quote import find_quoted
 from services.shared.wire.untrusted_json import decode_json
 
 CONNECT_S: Final = 12.0
@@ -269,7 +270,7 @@ class Client:
                     self.info = replace(self.info, max_payload=info.max_payload)
                 elif operation == b"-ERR":
                     cause = describe_refusal(line)
-                    self._on_error(cause)
+                    self._on_error(cause, subject=find_quoted(line) or "")
         except (OSError, EOFError, ValueError) as error:
             cause = f"the connection was lost ({error})"
         self.close(RequestError(cause))
@@ -280,15 +281,24 @@ class Client:
         if (inbox := self._inboxes.get(key)) is not None:
             inbox.put(message)
 
-    def _on_error(self, text: str) -> None:
-        """Fail what a permission forbids, instead of letting it time out."""
-        if text.startswith("Permissions Violation for Subscription") and f'"{self._prefix}.' in text:
+    def _on_error(self, text: str, *, subject: str) -> None:
+        """Fail what a permission forbids, instead of letting it time out. `subject` is the one that the error names."""
+        is_subscription = "Permissions Violation for Subscription" in text
+        if is_subscription and subject.startswith(f"{self._prefix}."):
             hint = "allow that subject, or choose an inbox prefix that the user may subscribe to"
             self.close(RequestError(f"{text}; {hint}", is_transient=False))
-        elif text.startswith("Permissions Violation"):
-            for inbox in (*self._inboxes.values(), *self._flushes):
-                if f'"{inbox.asked or inbox.subject}"' in text or f'"{inbox.subject}"' in text:
-                    inbox.put(RequestError(text, is_transient=False))
+        elif "Permissions Violation" in text and subject:
+            waiting = (*self._inboxes.values(), *self._flushes)
+            named = [inbox for inbox in waiting if subject in (inbox.asked, inbox.subject)]
+            for inbox in named if named or is_subscription else self._find_mapped():
+                inbox.put(RequestError(text, is_transient=False))
+
+    def _find_mapped(self) -> list[Inbox]:
+        """Return what waits for a publish that was refused under the subject that a mapping gave it, if that is clear."""
+        if self._flushes and self._flushes[0].subject:
+            return [self._flushes[0]]
+        asking = [inbox for inbox in self._inboxes.values() if inbox.asked and not inbox.received]
+        return asking if len(asking) == 1 else []
 
     def _discover(self, info: ServerInfo) -> None:
         """Remember the other servers of the cluster. Those given by address present a certificate for the first's name."""

@@ -6,6 +6,7 @@ engine implements the same rule, and both are tested with the same examples.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 _SHORT: Final = {
@@ -19,6 +20,9 @@ _SHORT: Final = {
     "\t": "\\t",
     "\v": "\\v",
 }
+_UNESCAPED: Final = {escape: char for char, escape in _SHORT.items()}
+_QUOTED: Final = re.compile(r'"((?:[^"\\]|\\.)*)"')
+_ESCAPE: Final = re.compile(r"\\(?:x[0-9a-f]{2}|u[0-9a-f]{4}|U00(?:0[0-9a-f]|10)[0-9a-f]{4}|.)")
 
 
 def quote(text: str | bytes) -> str:
@@ -45,3 +49,19 @@ def _escape(char: str) -> str:
     if code < 0x20 or code == 0x7F:
         return f"\\x{code:02x}"
     return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
+
+
+def find_quoted(line: bytes) -> str | None:
+    """Return the first quoted text in a line, without its escapes.
+
+    Quoting the expected text instead would not do, because servers differ in which characters they find printable.
+    """
+    found = _QUOTED.search(line.decode("utf-8", "surrogateescape"))
+    return None if found is None else _ESCAPE.sub(_unescape, found[1])
+
+
+def _unescape(found: re.Match[str]) -> str:
+    if len(escape := found[0]) == 2:
+        return _UNESCAPED.get(escape, escape)
+    code = int(escape[2:], 16)
+    return chr(0xDC00 + code if escape[1] == "x" and code >= 0x80 else code)

@@ -161,6 +161,33 @@ async def test_damaged_object_is_not_downloaded_whole(console, js):
         assert len(response.content) < int(response.headers["Natsfleet-Object-Size"]) == size
 
 
+async def test_forbidden_action_is_refused_whatever_its_subject(fleet):
+    permissions = '{publish: {deny: ">"}, subscribe: {deny: "a.>"}}'
+    users = f"authorization {{ users: [{{user: a, password: a, permissions: {permissions}}}] }}\n"
+    fleet.start("n1", LOGIN + users + 'mappings { "a.mapped": "b" }', monitoring=True)
+    console = await ConsoleClient(fleet["n1"]).log_in(user="a", password="a")
+    for subject in (
+        "a.b",
+        "a.mapped",
+        'a."b"',
+        "a.\\b",
+        "a.b'",
+        "a.größe",
+        "a.\x01",
+        "a.\u200b",
+        "a.\U0001fae8",
+        "a.\u00a0",
+    ):
+        for action, fields in (
+            ("publish", {"subject": subject, "confirmed": True}),
+            ("publish", {"subject": subject, "stream": "S", "confirmed": True}),
+            ("request", {"subject": subject, "confirmed": True}),
+            ("watch", {"subject": subject}),
+        ):
+            assert "Permissions Violation" in await console.refusal(action, **fields), (action, subject)
+    assert "Permissions Violation" in await console.refusal("purge", stream='S"', preview=True)
+
+
 async def test_watch_samples_a_busy_subject_and_survives_a_denied_one(fleet):
     users = 'authorization { users: [{user: a, password: a, permissions: {subscribe: {deny: "secret"}}}] }'
     fleet.start("n1", LOGIN + users, monitoring=True)
