@@ -130,6 +130,7 @@ class EventDispatcher:
         self._on_message = on_message
         self.on_mqtt: Callable[[MqttStep], None] | None = None
         self.on_unknown_account: Callable[[str], None] = lambda name: None
+        self.is_traced: Callable[[int], bool] = lambda cid: True
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
         self._peer_handlers: list[PeerHandler] = []
@@ -297,6 +298,8 @@ class EventDispatcher:
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
 
     def _trace(self, event: ProtocolTrace) -> None:
+        if not self.is_traced(event.cid):
+            return
         prefix, arrow = self._prefix(event.cid), _ARROWS[event.direction]
         self._log.trace(f"{prefix} - {arrow} [{event.line.decode(errors='replace')}]")
         if event.body and not is_callout_message(event.line):

@@ -219,6 +219,7 @@ class Router:
         self._system.requests.is_role = roles.links.is_role
         self._system.requests.is_peer = self._dispatcher.is_peer
         self._dispatcher.add_peer_handler(roles.links)
+        self._dispatcher.is_traced = lambda cid: self._config.options.log.trace_verbose or not roles.links.is_link(cid)
         roles.links.on_console_login = self._accept_console_login
         roles.links.start(self._nursery, fail=self._fail)
 

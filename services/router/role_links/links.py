@@ -190,6 +190,10 @@ class RoleLinks:
             self._dialed.pop(cid).set()
         return True
 
+    def is_link(self, cid: int) -> bool:
+        """Return whether a connection leads to another process of this node."""
+        return cid in self._roles
+
     def is_role(self, cid: int) -> bool:
         """Return whether a link carries only a role's own requests, and no traffic from another router's clients."""
         return cid in self._roles and _kind_of(self._roles[cid]) == "link"

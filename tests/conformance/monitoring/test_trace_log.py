@@ -9,6 +9,8 @@ import pytest
 
 from tests.conftest import Dial, StartServer
 from tests.kit.eventually import eventually
+from tests.kit.jetstream import JETSTREAM
+from tests.kit.monitoring import get
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -126,6 +128,23 @@ async def test_internal_client_is_traced_only_with_vv(shared_server: StartServer
     await eventually(lambda: re.search(pattern, verbose.log_text()), what="the trace of the answer")
     assert re.search(r"\[TRC\] SYSTEM - <<- \[SUB \$SYS\.REQ\.SERVER\.PING\.IDZ  \d+\]\n", verbose.log_text())
     assert "SYSTEM - <<-" not in quiet.log_text()
+
+
+async def test_roles_are_traced_only_while_verbose(login: Dial) -> None:
+    config = JETSTREAM + "\n"
+    async with running_server(ServerKind.NATSFLEET, config=config + "trace: true", monitoring=True) as server:
+        client = await login(server)
+        await get(server, "/healthz")
+        await get_trace_lines(server, client)
+        assert [line for line in server.log_text().splitlines() if "[TRC]" in line and "cid:" not in line] == []
+        server.write_config(config + "trace_verbose: true")
+        server.signal(signal.SIGHUP)
+
+        async def is_traced() -> bool:
+            await get(server, "/healthz")
+            return "[TRC] Role link to monitor" in server.log_text()
+
+        await eventually(is_traced)
 
 
 async def test_reload_changes_trace_length(server_kind: ServerKind, login: Dial) -> None:
