@@ -52,9 +52,13 @@ class StreamName(TypedDict):
 
 
 class RestoreResult(TypedDict):
-    """The output of `--json`. `kept` has the streams that `--skip-existing` has left as they were."""
+    """The output of `--json`. `kept` has the streams that `--skip-existing` has left as they were.
+
+    `skipped_runs` are the later runs that `--time` has passed over, because their manifest is damaged.
+    """
 
     run: int
+    skipped_runs: list[int]
     jwts: int
     streams: list[RestoredStream]
     kept: list[StreamName]
@@ -64,7 +68,15 @@ class RestoreResult(TypedDict):
 class Restore:
     """Checks the selection on construction."""
 
-    def __init__(self, deployment: Deployment, repository: Repository, run: Run, settings: RestoreSettings) -> None:
+    def __init__(
+        self,
+        deployment: Deployment,
+        repository: Repository,
+        run: Run,
+        settings: RestoreSettings,
+        *,
+        skipped_runs: list[int],
+    ) -> None:
         self._deployment = deployment
         self._repository = repository
         self._run = run
@@ -72,7 +84,9 @@ class Restore:
         self._selection = Selection(run, settings, is_system=deployment.is_system)
         self._planner = Planner(deployment, self._selection, settings)
         self._tasks = {task.key: task for task in self._planner.tasks}
-        self._result = RestoreResult(run=run.number, jwts=0, streams=[], kept=[], failures=[])
+        self._result = RestoreResult(
+            run=run.number, skipped_runs=skipped_runs, jwts=0, streams=[], kept=[], failures=[]
+        )
         self._staged: dict[StreamKey, StreamInfo] = {}
         self._digests: dict[StreamKey, str] = {}
         self._deleted: set[StreamKey] = set()

@@ -6,12 +6,14 @@ import argparse
 import asyncio
 import os
 from datetime import datetime
+from typing import NamedTuple
 
 from services.shared.client.client import connect
 from services.shared.client.errors import CommandError
 from services.shared.client.settings import add_connection_options, resolve_settings
 from services.shared.process.command_line import command_parser
 from services.shared.wire.jetstream_values import is_valid_name
+from services.tools.backup.codec import DamageError
 from services.tools.backup.deployment import open_deployment
 from services.tools.backup.manifest import Run
 from services.tools.backup.options import (
@@ -26,7 +28,7 @@ from services.tools.backup.repository import Repository
 from services.tools.backup.restore import Restore, RestoreResult
 from services.tools.backup.selection import RestoreSettings
 from services.tools.backup.upkeep import select_runs
-from services.tools.command import run_command
+from services.tools.command import progress, run_command
 
 
 def main(arguments: list[str]) -> int:
@@ -83,17 +85,34 @@ def _parse_time(text: str) -> datetime:
     raise argparse.ArgumentTypeError(f"{text!r} is not a time with a zone, such as 2026-12-24T18:00Z")
 
 
-def _choose_run(repository: Repository, *, number: int | None, time: datetime | None) -> Run:
-    for each in reversed(select_runs(repository, number)):
-        run = repository.read_run(each)
-        if time is None or datetime.fromisoformat(run.finished) <= time:
-            return run
-    raise CommandError(f"no kept run had finished by then; the oldest finished at {run.finished}")
+class _Choice(NamedTuple):
+    run: Run
+    skipped: list[int]
+    """The later runs whose manifest is damaged."""
+
+
+def _choose_run(repository: Repository, *, number: int | None, time: datetime | None) -> _Choice:
+    """Only a search by time passes over damage. Otherwise the operator has asked for the very run that is damaged."""
+    numbers = select_runs(repository, number)
+    if time is None:
+        return _Choice(repository.read_run(numbers[-1]), [])
+    skipped, oldest = list[int](), ""
+    for each in reversed(numbers):
+        try:
+            run = repository.read_run(each)
+        except DamageError as error:
+            progress(f"warning: skipping run {each}, whose time is unknown: {error}")
+            skipped.append(each)
+            continue
+        if datetime.fromisoformat(run.finished) <= time:
+            return _Choice(run, sorted(skipped))
+        oldest = f"; the oldest finished at {run.finished}"
+    raise CommandError(f"no {'intact' if skipped else 'kept'} run had finished by then{oldest}")
 
 
 async def _restore(options: argparse.Namespace) -> RestoreResult:
     repository = Repository(open_storage(options), read_passphrase(options.passphrase_file))
-    run = _choose_run(repository, number=options.run, time=options.time)
+    run, skipped = _choose_run(repository, number=options.run, time=options.time)
     settings = RestoreSettings(
         scope=read_scope(options),
         is_run_chosen=bool(options.run or options.time),
@@ -107,4 +126,5 @@ async def _restore(options: argparse.Namespace) -> RestoreResult:
         with_digests=options.json,
     )
     async with connect(resolve_settings(options, os.environ)) as client:
-        return await Restore(await open_deployment(client), repository, run, settings).run(is_dry_run=options.dry_run)
+        restore = Restore(await open_deployment(client), repository, run, settings, skipped_runs=skipped)
+        return await restore.run(is_dry_run=options.dry_run)

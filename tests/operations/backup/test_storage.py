@@ -119,6 +119,19 @@ async def test_damaged_chunk_leaves_no_stream(commands, js):
     assert await read_payloads(js, "S") == [b"first secret"]
 
 
+async def test_restore_to_a_time_skips_a_damaged_run(commands, js):
+    await back_up_twice(commands, js)
+    time = f"--time={(await commands.run('list'))['runs'][0]['finished']}"
+    flip_bit(commands.folder / "runs/00000002")
+    result = await commands.run("restore", time, "--replace")
+    assert (result["run"], result["skipped_runs"]) == (1, [2])
+    assert "skipping run 2" in result["text"] and "runs/00000002 is damaged" in result["text"]
+    assert await read_payloads(js, "S") == [b"first secret"]
+    assert "no intact run had finished by then" in await commands.refusal("restore", "--time=2001-01-01T00:00Z")
+    flip_bit(commands.folder / "runs/00000001")
+    assert "no intact run had finished by then" in await commands.refusal("restore", time)
+
+
 async def test_damaged_manifest_or_header_is_named(commands, js):
     await back_up_twice(commands, js)
     flip_bit(commands.folder / "runs/00000002")
