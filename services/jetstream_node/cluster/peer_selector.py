@@ -16,10 +16,8 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
-from services.shared.cluster.reply_hashes import reply_hash
+from services.shared.cluster.reply_hashes import find_client_cluster
 from services.shared.wire.jetstream_errors import ErrorCode
-
-_PREFIX: Final = "_GR_."
 
 
 class StoredSizes:
@@ -105,9 +103,7 @@ class PeerSelector:
             raise ApiError(ErrorCode.UNAVAILABLE)
 
     def _find_client_cluster(self, reply: bytes) -> str:
-        """Return the cluster from which a request crossed a gateway, otherwise this node's."""
-        crossed = (name for name in self._list_clusters() if reply.startswith(_PREFIX.encode() + reply_hash(name)))
-        return next(crossed, self._nodes.local.cluster)
+        return find_client_cluster(reply, self._list_clusters(), local=self._nodes.local.cluster)
 
     def _list_allowed_clusters(self, config: StreamConfig, *, first: str) -> list[str]:
         return [config.placement.cluster] if config.placement.cluster else self._list_clusters(first=first)

@@ -20,6 +20,7 @@ from services.jetstream_node.schema.info import Alternate, ClusterInfo, Consumer
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.shared.cluster.reply_hashes import find_client_cluster
 from services.shared.engine.operations import GroupStatus, RaftStatus
 from services.shared.engine.queries import ConsumerView, StreamState
 from services.shared.wire.times import ZERO_TIME
@@ -132,15 +133,20 @@ class InfoBuilder:
             info = build_cluster_info(self.context, status, group_name=name, since_ns=self._leaders.since_ns(group))
         return info if move is None else replace(info, desired=move)
 
-    def alternates(self, account: Account, stream: Stream) -> list[Alternate]:
-        """List a stream and its mirrors. The list is empty without mirrors, and on a standalone node."""
+    def alternates(self, account: Account, stream: Stream, *, reply: bytes) -> list[Alternate]:
+        """List a stream and its mirrors, starting with those in the cluster of the client that has sent `reply`.
+
+        The list is empty without mirrors, and on a standalone node.
+        """
         mirrors = account.mirrors_of(stream.name)
         if self.context is None or not mirrors:
             return []
-        return [
+        alternates = [
             Alternate(name=each.name, domain=self._domain, cluster=self.context.locate(each.assignment.peers))
             for each in (stream, *mirrors)
         ]
+        nearest = find_client_cluster(reply, {each.cluster for each in alternates}, local=self.context.cluster)
+        return sorted(alternates, key=lambda each: each.cluster != nearest)
 
     def offline_info(self, stream: Stream, *, now: str) -> StreamInfo:
         """Return the `STREAM.LIST` entry of a stream whose leader did not respond."""

@@ -31,6 +31,16 @@ async def test_streams_are_placed_used_and_moved_across_clusters(fleet):
         for node in ("a2", "b2"):
             assert (await sites.create(node, f"{cluster}_{node}"))["name"] == node[0].upper()
     assert (await sites.api("b1", "STREAM.NAMES"))["streams"] == ["A_a2", "A_b2", "B_a2", "B_b2"]
+    await sites.api("a1", "STREAM.CREATE.COPY", name="COPY", mirror={"name": "A_a2"}, placement={"cluster": "B"})
+
+    async def lists_own_cluster_first():
+        for node in ("a1", "a1", "b1", "b1", "a2", "b2"):  # the engine answers repeated requests
+            alternates = (await sites.api(node, "STREAM.INFO.A_a2")).get("alternates", [])
+            if [each["cluster"] for each in alternates] != sorted("AB", reverse=node[0] == "b"):
+                return False
+        return True
+
+    await eventually(lists_own_cluster_first)
     assert (await sites.create("a1", "TAGGED", placement={"tags": ["b1"]}))["leader"] == "b1"
     for config in ({"num_replicas": 3}, {"placement": {"cluster": "C"}}):
         assert error_of(await sites.api("a1", "STREAM.CREATE.NO", name="NO", **config)) == 10005

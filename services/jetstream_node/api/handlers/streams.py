@@ -282,7 +282,7 @@ class StreamHandlers:
             offset=view.offset,
             limit=view.limit,
             cluster=info.cluster or builder.standalone_cluster,
-            alternates=builder.alternates(request.account, stream),
+            alternates=builder.alternates(request.account, stream, reply=request.reply),
         )
 
     def _check_assigned(self, request: Request) -> None:

@@ -17,6 +17,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.meta.state_machine import AssignmentChange
+from services.jetstream_node.schema.info import Alternate
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.native import StreamWorker
@@ -25,6 +26,7 @@ from services.shared.engine.operations import ConfigureReads, GrantReads, InfoTe
 _Fields: TypeAlias = dict[str, msgspec.Raw]
 
 _decode_fields: Final = msgspec.json.Decoder(_Fields).decode
+_decode_alternates: Final = msgspec.json.Decoder(list[Alternate]).decode
 _STREAM_HEAD: Final = ("type", "total", "offset", "limit", "config", "created")
 _STREAM_FIELDS: Final = frozenset({*_STREAM_HEAD, "state", "domain", "cluster", "alternates", "ts"})
 _CONSUMER_HEAD: Final = ("type", "stream_name", "name", "created", "config")
@@ -37,10 +39,12 @@ _EXPIRED_MAX: Final = 64
 def build_stream_template(response: bytes) -> InfoTemplate | None:
     """Return the template for a stream info response, or None if only the control plane knows some of its changes.
 
-    That is the case for mirrors, sources and a move in progress.
+    That is the case for mirrors, sources and a move in progress. The order of alternates in several clusters depends on
+    the client, so they have no template either.
     """
     fields = _decode_fields(response)
-    if not fields.keys() <= _STREAM_FIELDS:
+    alternates = _decode_alternates(fields["alternates"]) if "alternates" in fields else []
+    if not fields.keys() <= _STREAM_FIELDS or len({each.cluster for each in alternates}) > 1:
         return None
     return _build(fields, _STREAM_HEAD, before=_join(fields, ["domain"]), after=_join(fields, ["alternates"]))
 
