@@ -89,3 +89,9 @@ def apply_ephemeral_default(config: ConsumerConfig, existing: ConsumerConfig | N
     if config.durable_name or config.inactive_threshold or is_permanent:
         return config
     return replace(config, inactive_threshold=EPHEMERAL_INACTIVE_NS)
+
+
+def has_default_lifetime(requested: ConsumerConfig, normalized: ConsumerConfig, stream: StreamConfig) -> bool:
+    """Return whether a consumer has its inactive threshold only from `apply_ephemeral_default`."""
+    is_chosen = requested.inactive_threshold > 0 or stream.consumer_limits.inactive_threshold > 0
+    return normalized.inactive_threshold > 0 and not is_chosen

@@ -23,7 +23,13 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
 
 
 def find_faults(
-    options: HealthzOptions, accounts: Collection[Account], *, health: NodeHealth, node_id: int, has_consumer: bool
+    options: HealthzOptions,
+    accounts: Collection[Account],
+    *,
+    health: NodeHealth,
+    node_id: int,
+    has_consumer: bool,
+    now_s: int,
 ) -> list[Fault]:
     """Return the failed checks among those that the request selects.
 
@@ -31,7 +37,7 @@ def find_faults(
     """
     first = check_options(options) or _node_fault(options, health)
     if first is None and not (options.is_local or options.js_meta_only):
-        first = _check_exists(options, accounts, node_id)
+        first = _check_named(options, accounts, node_id=node_id, now_s=now_s)
         # A replica that is not current may not know the consumer yet.
         if first is None and (faults := list(_stream_faults(options, accounts, health))):
             return faults
@@ -61,7 +67,8 @@ def _stream_faults(options: HealthzOptions, accounts: Collection[Account], healt
             yield Fault(503, HealthError(type="STREAM", account=account, stream=stream, error=error))
 
 
-def _check_exists(options: HealthzOptions, accounts: Collection[Account], node_id: int) -> Fault | None:
+def _check_named(options: HealthzOptions, accounts: Collection[Account], *, node_id: int, now_s: int) -> Fault | None:
+    """Check that the account and the stream in a request exist, and that the account has not expired."""
     account, stream = options.account, options.stream
     if not account:
         return None
@@ -70,6 +77,9 @@ def _check_exists(options: HealthzOptions, accounts: Collection[Account], node_i
         return Fault(
             404, HealthError(type="ACCOUNT", account=account, error=f'JetStream account "{account}" not found')
         )
+    if 0 < matched.expires_s < now_s:
+        error = f'JetStream account "{account}" is expired'
+        return Fault(503, HealthError(type="ACCOUNT", account=account, error=error))
     if stream and (stream not in matched.streams or node_id not in matched.streams[stream].assignment.hosts):
         error = f'JetStream stream "{stream}" not found on account "{account}"'
         return Fault(404, HealthError(type="STREAM", account=account, stream=stream, error=error))

@@ -68,13 +68,11 @@ class MonitoringPages:
             has_consumer = await self._collector.has_consumer(wanted.account, wanted.stream, wanted.consumer)
 
         def respond(options: HealthzOptions, _: object) -> Healthz:
-            accounts = self._accounts.values()
-            return build_healthz(
-                options,
-                find_faults(
-                    options, accounts, health=health, node_id=self._leaders.local_id, has_consumer=has_consumer
-                ),
+            accounts, node_id, now_s = self._accounts.values(), self._leaders.local_id, int(time.time())
+            faults = find_faults(
+                options, accounts, health=health, node_id=node_id, has_consumer=has_consumer, now_s=now_s
             )
+            return build_healthz(options, faults)
 
         return Endpoint(respond, HealthzOptions)
 

@@ -28,6 +28,7 @@ def update_accounts(accounts: dict[int, Account], options: Options, numbers: Acc
             accounts[account_id] = Account(name, account_id, is_system=name == system, limits=limits)
     for each in options.accounts:
         account = accounts[numbers.number(each.name)]
+        account.expires_s = each.claims.expires_s if each.claims else 0
         imported = [] if account.limits or account.is_system else [local_filter(one.to) for one in each.service_imports]
         # With an empty default domain, or this node's own, a leafnode answers the account. This node must stay silent.
         if not account.limits and options.default_js_domain.get(each.name) in ("", options.js_domain.name):

@@ -18,6 +18,7 @@ from services.jetstream_node.meta.state_machine import AssignmentChange, StreamA
 from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
 from services.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex, find_overlaps
 from services.shared.config.options.accounts import AccountJetStream
+from services.shared.subjects.tokens import matches
 from services.shared.telemetry.log import NOTHING, About
 
 _HASH_MULTIPLIER: Final = 0x9E37_79B9_7F4A_7C15
@@ -140,6 +141,7 @@ class Account:
         "_pending_subjects",
         "_subjects",
         "errors",
+        "expires_s",
         "imported_api",
         "is_system",
         "limits",
@@ -159,6 +161,8 @@ class Account:
         self.number = number
         self.is_system = is_system
         self.limits = limits
+        self.expires_s = 0
+        """The Unix time at which the account's JWT expires, or 0."""
         self.imported_api: tuple[str, ...] = ()
         """The filters of the API subjects that another account answers, if this one has no JetStream."""
         self.streams: dict[str, Stream] = {}
@@ -175,6 +179,15 @@ class Account:
         self._mirrors: dict[str, set[str]] = {}
         self.requests = 0
         self.errors = 0
+
+    @property
+    def has_own_api(self) -> bool:
+        """Whether this node takes the account's API requests at all.
+
+        Clients treat "not enabled" as final, so an account that imports its JetStream must get "no responders" for the
+        calls that it has left out. As on nats-server, the import of account info marks such an account.
+        """
+        return not any(matches(imported, "$JS.API.INFO") for imported in self.imported_api)
 
     def is_purged(self, stream: Stream) -> bool:
         """Return whether a purge of the account is about to delete the stream. The API treats it as deleted."""

@@ -68,6 +68,14 @@ async def test_stream_info_lists_alternates(tmp_path: Path, kind: ServerKind) ->
         assert alternates == [{"name": name, "cluster": "C1"} for name in ("COPY", "ORIGIN")]
 
 
+@pytest.mark.parametrize("kind", list(ServerKind), ids=lambda kind: kind.value)
+async def test_cluster_accepts_a_repeated_create_of_an_ephemeral_consumer(tmp_path: Path, kind: ServerKind) -> None:
+    async with jetstream_cluster(tmp_path, kind=kind) as cluster, cluster.client("n1") as js:
+        await js.create_stream("S")
+        for _ in range(2):
+            await js.api("CONSUMER.CREATE.S.C", stream_name="S", action="create", config={"name": "C"})
+
+
 async def test_replica_catches_up_after_disk_loss(tmp_path: Path) -> None:
     async with jetstream_cluster(tmp_path) as cluster:
         async with cluster.client("n1") as js:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import time
 from collections.abc import AsyncIterator
@@ -204,6 +205,24 @@ async def test_pushed_expiry(tenant: Tenant) -> None:
         await client.expect_err_and_close("Account Authentication Expired")
     assert await errors_until_closed(leaf) == ["Account Authentication Expired"]
     assert await tenant.close_reasons(3) == ["Authentication Expired"] * 3
+
+
+async def test_health_of_an_expired_account(tenant: Tenant) -> None:
+    await tenant.push(limits=JETSTREAM)
+    await (await log_in_to_jetstream(await tenant.dial(), tenant.account)).create_stream("S")
+    account = {"account": tenant.account.public}
+
+    async def has_statuses(*expected: int) -> bool:
+        bodies = [json.dumps(options).encode() for options in ({}, account, account | {"stream": "S"})]
+        pages = [(await tenant.system.request("$SYS.REQ.SERVER.ID.HEALTHZ", body))["data"] for body in bodies]
+        assert all(page["status"] == "ok" or page["error"].endswith("is expired") for page in pages), pages
+        return tuple(page["status_code"] for page in pages) == expected
+
+    await eventually(lambda: has_statuses(200, 200, 200))
+    await tenant.push(limits=JETSTREAM, exp=int(time.time()) + 1)
+    await eventually(lambda: has_statuses(200, 503, 503))
+    await tenant.push(limits=JETSTREAM)
+    await eventually(lambda: has_statuses(200, 200, 200))
 
 
 async def test_jetstream_is_enabled_limited_and_disabled(tenant: Tenant) -> None:

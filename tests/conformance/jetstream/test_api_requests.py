@@ -15,7 +15,13 @@ ACCOUNTS = """
 server_name: n1
 jetstream { store_dir: $FOLDER/js, domain: hub, strict: false }
 accounts {
-  KEEPS { jetstream: enabled, users: [ { user: keeps, password: x } ] }
+  KEEPS { jetstream: enabled, users: [ { user: keeps, password: x } ], exports: [ { service: "$JS.API.>" } ] }
+  GUEST { users: [ { user: guest, password: x } ], imports: [ { service: { account: KEEPS, subject: "$JS.API.INFO" } } ] }
+  WILD { users: [ { user: wild, password: x } ], imports: [ { service: { account: KEEPS, subject: "$JS.API.*" } } ] }
+  NAMES {
+    users: [ { user: names, password: x } ]
+    imports: [ { service: { account: KEEPS, subject: "$JS.API.STREAM.NAMES" } } ]
+  }
   PLAIN { users: [ { user: plain, password: x } ] }
   SYS { users: [ { user: sys, password: x } ] }
 }
@@ -40,6 +46,40 @@ async def test_account_without_jetstream_gets_error(shared_server: StartServer, 
         503,
         10039,
     )
+
+
+@pytest.mark.parametrize("user", ["guest", "wild"])
+async def test_account_that_imports_account_info_has_no_other_api(
+    shared_server: StartServer, login: Dial, user: str
+) -> None:
+    js = await connect_as(shared_server, login, user)
+    assert "limits" in await js.api("INFO")
+    for subject in ("$JS.API.CONSUMER.INFO.S.C", "$JS.API.STREAM.NAMES", "$JS.hub.API.STREAM.NAMES"):
+        assert (await js.request(subject)).header.startswith(b"NATS/1.0 503"), subject
+
+
+async def test_account_that_imports_only_other_calls_gets_error(shared_server: StartServer, login: Dial) -> None:
+    js = await connect_as(shared_server, login, "names")
+    await js.expect_api_error("CONSUMER.INFO.S.C", 10039)
+
+
+async def test_named_ephemeral_consumer_is_created_once(shared_server: StartServer, login: Dial) -> None:
+    js = await connect_as(shared_server, login, "keeps")
+    await js.create_stream("TWICE")
+    await js.create_stream("LIMITED", consumer_limits={"inactive_threshold": 60 * 10**9})
+    for stream, name, action, config, err_code in (
+        ("TWICE", "plain", "create", {}, 10148),
+        ("TWICE", "upsert", "", {}, None),
+        ("TWICE", "timed", "create", {"inactive_threshold": 5 * 10**9}, None),
+        ("TWICE", "durable", "create", {"durable_name": "durable"}, None),
+        ("LIMITED", "inherited", "create", {}, None),
+    ):
+        request = {"stream_name": stream, "action": action, "config": {"name": name, **config}}
+        await js.api(f"CONSUMER.CREATE.{stream}.{name}", **request)
+        second = await js.api_unchecked(f"CONSUMER.CREATE.{stream}.{name}", **request)
+        assert second.get("error", {}).get("err_code") == err_code, name
+    for stream in ("TWICE", "LIMITED"):
+        await js.api(f"STREAM.DELETE.{stream}")
 
 
 async def test_domain_api_prefix(shared_server: StartServer, login: Dial) -> None:

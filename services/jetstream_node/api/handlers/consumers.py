@@ -13,6 +13,7 @@ from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
 from services.jetstream_node.api.handlers.request import Request, WithHeaders
 from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
 from services.jetstream_node.consumers import sourcing, validation
+from services.jetstream_node.consumers.defaults import has_default_lifetime
 from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.stream_info import InfoBuilder
@@ -140,7 +141,9 @@ class ConsumerHandlers:
             _check_workqueue(stream, index, config, name=name, is_new=True)
         else:
             read_scope.check_consumer(existing.config, stream.config)
-            if action == "create" and existing.config != config:
+            # Like nats-server, a cluster accepts any identical request, which may be a repeat after a lost response.
+            is_exclusive = self._settings.standalone and has_default_lifetime(params.config, config, stream.config)
+            if action == "create" and (is_exclusive or existing.config != config):
                 raise ApiError(ErrorCode.CONSUMER_EXISTS)
             is_redirected = existing.config.deliver_subject != config.deliver_subject
             bound = is_redirected and (await self._query_with_interest(account, stream, existing)).push_bound

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
 from services.shared.accounts.registry import system_account
 from services.shared.config.options.node import Options
@@ -18,7 +19,7 @@ class ApiSubscriptions:
     def __init__(
         self,
         listen: Callable[[Collection[int]], None],
-        accounts: Collection[int],
+        accounts: Mapping[int, Account],
         machine: MetaStateMachine,
         router: RouterLink,
         options: Options,
@@ -49,11 +50,11 @@ class ApiSubscriptions:
             self.update()
 
     def update(self) -> None:
-        """Subscribe to the API in every account, unless a hub or nats-server serves it and there are no local streams."""
+        """Subscribe to the accounts' API, unless a hub or nats-server serves it and there are no local streams."""
         if not self._accepts_requests:
             return
         defers = self._extends_hub and not self._machine.assignments
-        self._listen(() if defers else self._accounts)
+        self._listen(() if defers else [number for number, account in self._accounts.items() if account.has_own_api])
         if not self._extends_hub or defers == self._defers_to_hub:
             return
         self._defers_to_hub = defers
