@@ -8,18 +8,16 @@ from tests.kit.jetstream import JETSTREAM, jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.servers import ServerKind, running_server
 
-RECORD_BYTES = 100
-"""Eight such publishes fit into a router's smallest read. A quota is exact only for the messages of one batch."""
-
 
 @pytest.mark.parametrize(("storage", "overhead"), [("file", 30), ("memory", 16)])
-@pytest.mark.parametrize("is_pipelined", [False, True])
-async def test_account_fills_its_storage_exactly(storage, overhead, is_pipelined):
-    limits = f"max_file: {5 * RECORD_BYTES}, max_mem: {5 * RECORD_BYTES}"
+@pytest.mark.parametrize(("is_pipelined", "record_bytes"), [(False, 100), (True, 100), (True, 1000), (True, 70_000)])
+async def test_account_fills_its_storage_exactly(storage, overhead, is_pipelined, record_bytes):
+    """A router splits a burst of the larger records into several batches."""
+    limits = f"max_file: {5 * record_bytes}, max_mem: {5 * record_bytes}"
     config = JETSTREAM + f"accounts {{ A {{ jetstream {{ {limits} }}, users: [{{ user: a, password: a }}] }} }}"
     async with running_server(ServerKind.NATSFLEET, config=config) as server, jetstream_client(server, "a") as js:
         await js.create_stream("S", storage=storage)
-        payload = bytes(RECORD_BYTES - overhead - len("S.a"))
+        payload = bytes(record_bytes - overhead - len("S.a"))
         if is_pipelined:
             await js.client.subscribe("ack", sid="77")
             await js.client.send(b"PUB S.a ack %d\r\n%s\r\n" % (len(payload), payload) * 8)
@@ -27,7 +25,7 @@ async def test_account_fills_its_storage_exactly(storage, overhead, is_pipelined
         else:
             acks = [await js.publish("S.a", payload) for _ in range(8)]
         assert sorted(each.get("error", {}).get("err_code", 0) for each in acks) == [0] * 5 + [10002] * 3
-        assert (await js.state("S"))["bytes"] == 5 * RECORD_BYTES
+        assert (await js.state("S"))["bytes"] == 5 * record_bytes
 
 
 @pytest.mark.parametrize(("storage", "err_code"), [("file", 10047), ("memory", 10028)])
@@ -81,3 +79,16 @@ async def test_subject_above_64_kib_is_rejected_with_an_error():
         assert (await js.publish("S." + "a" * 65_533))["seq"] == 1
         error = (await js.publish("S." + "a" * 65_534))["error"]
         assert (error["err_code"], error["description"]) == (10054, "subject size exceeds maximum allowed")
+
+
+async def test_consumer_with_mem_storage_survives_a_restart(fleet):
+    fleet.start("n1", fleet.jetstream("n1"))
+    async with jetstream_client(fleet["n1"]) as js:
+        await js.create_stream("S")
+        await js.create_consumer("S", "C", mem_storage=True, ack_policy="explicit")
+        await js.publish("S.a")
+        await js.pull("S", "C")
+        await js.ack(await js.next_delivery())
+    fleet.restart("n1")
+    async with jetstream_client(fleet["n1"]) as js:
+        assert (await js.api("CONSUMER.INFO.S.C"))["ack_floor"]["stream_seq"] == 1

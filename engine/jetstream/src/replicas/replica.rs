@@ -199,6 +199,11 @@ impl Replica {
         self.entry.get_or_insert_with(|| start(time_ns))
     }
 
+    /// Returns the entry under construction, as far as it is encoded.
+    pub(crate) fn open_bytes(&self) -> Option<&[u8]> {
+        self.entry.as_ref().map(EntryBuilder::as_bytes)
+    }
+
     pub(crate) fn is_entry_full(&self) -> bool {
         self.entry.as_ref().is_some_and(|entry| entry.len() > ENTRY_BYTES_MAX)
     }

@@ -387,6 +387,11 @@ impl Replicas {
         self.unapplied.entry(group).or_default().push(entry);
     }
 
+    /// Returns a stream's entries that wait for `apply_queued`.
+    pub(crate) fn queued_entries(&self, group: u32) -> impl Iterator<Item = &[u8]> {
+        self.unapplied.get(&group).into_iter().flatten().map(|entry| entry.data.as_slice())
+    }
+
     /// Applies the queued entries, and returns them by stream.
     pub(crate) fn apply_queued(&mut self) -> Vec<Apply> {
         let work = (APPLY_WORK / self.unapplied.len().max(1) as u64).max(SHARE_WORK_MIN);

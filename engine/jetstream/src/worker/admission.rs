@@ -14,12 +14,17 @@ use crate::worker::StreamWorker;
 
 /// A leader refuses publishes while more than this waits behind an entry that needs an unreadable message.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
+/// Near a quota, the messages in flight are counted for each batch, unless their entries are larger than this.
+const COUNTED_BYTES_MAX: usize = 1 << 20;
+/// No stored message is larger than its intake record by this factor.
+const STORED_FACTOR_MAX: usize = 2;
 
 impl StreamWorker {
     pub(super) fn publish(&mut self, group: u32, batch: &[u8]) {
         let _step = Activity::Publish.enter_for(group);
         // The length of a batch is close to the stored size of its messages. Near a limit, each message is checked.
-        if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
+        let rejection = self.check_publish(group, batch.len() as u64).or_else(|| self.check_in_flight(group, batch));
+        if let Some(rejection) = rejection {
             let (admitted, refused) = batch.split_at(self.admit_by_message(group, batch));
             if !admitted.is_empty() {
                 self.propose_publishes(group, admitted);
@@ -60,13 +65,36 @@ impl StreamWorker {
         }
     }
 
+    /// Returns an error if a batch exceeds a quota together with the stream's publishes that are not stored yet.
+    fn check_in_flight(&self, group: u32, batch: &[u8]) -> Option<ApiError> {
+        let stream = self.replicas.get(group).filter(|replica| replica.is_leader())?.stream();
+        let (account, config, quotas) = (stream.setup().account, stream.config(), self.replicas.quotas());
+        let check = |bytes| quotas.check(account, config.num_replicas, config.storage, bytes, Writer::Publisher);
+        check((STORED_FACTOR_MAX * (batch.len() + COUNTED_BYTES_MAX)) as u64)?;
+        check(stream.batch_size(batch) + self.count_in_flight(group)?)
+    }
+
+    /// Returns what a stream's admitted publishes will add to it, unless too many are in flight to count them. The
+    /// entries that `check_write` counts as waiting are left out.
+    #[cold]
+    fn count_in_flight(&self, group: u32) -> Option<u64> {
+        let replica = self.replicas.get(group)?;
+        let entries = || {
+            let logged = self.raft.unapplied(group).map(|entry| entry.data);
+            replica.open_bytes().into_iter().chain(logged).chain(self.replicas.queued_entries(group))
+        };
+        let add = |bytes: usize, entry: &[u8]| Some(bytes + entry.len()).filter(|&sum| sum <= COUNTED_BYTES_MAX);
+        entries().try_fold(0, add).map(|_| replica.stream().growth_by(entries()))
+    }
+
     /// Returns the length of the first messages of a batch that the stream can accept.
     #[cold]
     fn admit_by_message(&mut self, group: u32, batch: &[u8]) -> usize {
-        let (mut rest, mut admitted, mut bytes) = (batch, 0, 0);
+        let in_flight = self.count_in_flight(group).unwrap_or_else(|| self.raft.buffered_bytes(group) as u64);
+        let (mut rest, mut admitted, mut bytes) = (batch, 0, in_flight);
         while let Some((record, replica)) = stream_input::decode_record(&mut rest).zip(self.replicas.get(group)) {
             bytes += replica.stream().message_size(record.subject.len(), record.headers.len(), record.payload.len());
-            if self.check_publish(group, bytes + self.raft.buffered_bytes(group) as u64).is_some() {
+            if self.check_publish(group, bytes).is_some() {
                 break;
             }
             admitted = batch.len() - rest.len();

@@ -6,6 +6,7 @@ use super::reads::{ConsumerBackups, Lookup};
 use super::Stream;
 use crate::api::{ApiError, ConsumerView, Effects, Query, QueryReply, StreamState};
 use crate::backup::{push_entries, Sequences};
+use crate::entry::{records_of, InboundMessages, RecordKind};
 use crate::query::{stream_state, GetRequest, InfoDetails};
 use crate::store::{BlockStorage, Message, Step, Unreadable};
 
@@ -105,6 +106,20 @@ impl<B: BlockStorage> Stream<B> {
     #[inline]
     pub fn message_size(&self, subject: usize, headers: usize, payload: usize) -> u64 {
         self.contents.store().message_size(subject, headers, payload)
+    }
+
+    /// Returns what a batch of publishes adds to the stream's bytes if all are stored and none is removed.
+    pub fn batch_size(&self, batch: &[u8]) -> u64 {
+        let sizes = InboundMessages::new(batch);
+        sizes.map(|each| self.message_size(each.subject.len(), each.headers.len(), each.payload.len())).sum()
+    }
+
+    /// Returns the most that the publishes in entries that are not applied yet can add to the stream's bytes.
+    pub fn growth_by<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) -> u64 {
+        let batches = entries.flat_map(records_of).filter(|(kind, _)| *kind == RecordKind::Publishes);
+        let max_bytes = u64::try_from(self.config().max_bytes).ok().filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
+        let room = max_bytes.saturating_sub(self.store().totals().bytes);
+        batches.map(|(_, batch)| self.batch_size(batch)).sum::<u64>().min(room)
     }
 
     /// Returns whether a message deletes a key or an object, and removes at least as many bytes as it adds.
