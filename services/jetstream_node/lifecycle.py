@@ -157,7 +157,7 @@ class JetStreamNode:
         )
         await nursery.start(core.transfers.run, self._api.server.wait_answered)
         nursery.start_soon(core.store.run, events.on_meta_entry, events.handle, notifications.handle, name="streams")
-        for part in (self._api.server, core.source_links, self._api.backups, core.rpc_server):
+        for part in (self._api.server, core.source_links, self._api.backups, core.swaps, core.rpc_server):
             await nursery.start(part.run)
         if (system := core.publisher.system) is not None:
             subjects = core.publisher.subjects

@@ -54,6 +54,7 @@ from services.jetstream_node.replicas.disk_stalls import DiskStallWatch
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.replicas.swaps import Swaps
 from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.resources import NodeResources, cluster_subjects
 from services.jetstream_node.rpc.handlers import RpcHandlers
@@ -104,6 +105,7 @@ class Core(Struct, frozen=True, kw_only=True):
     reads: EngineReads
     claims: Claims
     transfers: LeaderTransfers
+    swaps: Swaps
     usage: UsageExchange
 
 
@@ -158,6 +160,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         registry.apply(change)
         reads.on_assignment_change(change)
         usage.on_assignment_change(change)
+        swaps.on_assignment_change(change)
         reconciler.on_assignment_change(change)
         meta_group.announce_first_stream()
 
@@ -214,8 +217,17 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     reads = EngineReads(worker, accounts, leaders, nodes, settings)
     claims = Claims(worker, interest, registry, leaders, nodes, meta.machine, log, system=publisher.system)
     transfers = LeaderTransfers(store, leaders, claims, lifecycle)
+    swaps = Swaps(store, leaders, claims, lifecycle, hold_output=wakeups.hold)
     reconciler = Reconciler(
-        meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, claims=claims, log=log, domain=domain
+        meta.machine,
+        registry,
+        store,
+        lifecycle=lifecycle,
+        leaders=leaders,
+        claims=claims,
+        swaps=swaps,
+        log=log,
+        domain=domain,
     )
     meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
     context = ClusterContext(
@@ -236,7 +248,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         context=None if settings.standalone else context,
     )
     rpc_server = RpcServer(
-        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index),
+        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index, swaps),
         leaders,
         meta,
         reconciler,
@@ -267,6 +279,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         reads=reads,
         claims=claims,
         transfers=transfers,
+        swaps=swaps,
         incidents=IncidentReporter(
             store, registry, nodes, info_builder, publisher.advise, log, is_unopened=reconciler.is_unopened
         ),

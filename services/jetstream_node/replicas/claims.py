@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import trio
@@ -9,19 +11,21 @@ import trio
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.subjects import iter_claimed_subjects
 from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.tags import CLAIM_TAG
+from services.jetstream_node.transport.tags import CLAIM_TAG, SWAP_TAG
 from services.shared.engine.messages import Message, Subscription
 from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import API_CLAIM, claim_queue, silent_node
-from services.shared.wire.stored_formats import CLAIMS_FORMAT
+from services.shared.wire.stored_formats import CLAIMS_FORMAT, SWAP_FORMAT
 
 CONFIRM_TIMEOUT_S: Final = 1.0
 """How long a node waits for the routers to confirm. One that hangs never does."""
+_SWAP_KEY: Final = 0xFFFF_FFFF << 32
+"""With the replacement's group number, the key of a swap. Must match `is_swap` in `engine/core/src/protocol/claim.rs`."""
 
 
 class Claims:
@@ -122,14 +126,55 @@ class Claims:
         if group not in self._claims:
             self.suspend_nowait(group)
             return False
+        await self._wait_suspended(lambda watch: self.suspend_nowait(group, watch))
+        return True
+
+    async def _wait_suspended(self, suspend: Callable[[int], None]) -> None:
         with trio.move_on_after(CONFIRM_TIMEOUT_S) as scope:
-            await self._interest.wait_confirmed(lambda watch: self.suspend_nowait(group, watch))
+            await self._interest.wait_confirmed(suspend)
         if scope.cancelled_caught:
             self._log.warn(
                 f"JetStream: a router has not confirmed a change of leader within {CONFIRM_TIMEOUT_S:g} s; "
                 "the requests that it has already sent may time out"
             )
-        return True
+
+    @property
+    def may_swap(self) -> bool:
+        """Whether publishes can wait for a replacement. A leader of an earlier release would never release them."""
+        if len(self._machine.nodes) < 2:
+            return self._nodes.local.follows_claims
+        return self.is_enabled and self._machine.store_format >= SWAP_FORMAT
+
+    async def suspend_for(self, account: Account, replacement: Stream) -> None:
+        """Have the routers keep the publishes for a staged replacement, and wait for those that are on their way."""
+        await self._claim_briefly(replacement, self._list_swap_claims(account, replacement, is_final=False))
+
+    async def cancel_for(self, account: Account, replacement: Stream) -> None:
+        """Undo `suspend_for`, and wait until this node's router has got what was kept. It refuses what no stream takes."""
+        await self._claim_briefly(replacement, self._list_swap_claims(account, replacement, is_final=True))
+
+    async def _claim_briefly(self, replacement: Stream, claims: list[Subscription]) -> None:
+        def suspend(watch: int) -> None:
+            self._worker.subscribe(claims)
+            self._worker.suspend_claims(_SWAP_KEY | replacement.group, watch)
+            self._worker.unsubscribe(claims)
+
+        await self._wait_suspended(suspend)
+
+    @contextmanager
+    def releasing_for(self, account: Account, replacement: Stream) -> Iterator[None]:
+        """Have the routers send this node the publishes that they have kept for a replacement, which it now serves."""
+        claims = self._list_swap_claims(account, replacement, is_final=True)
+        self._worker.subscribe(claims)
+        yield
+        self._worker.unsubscribe(claims)
+
+    def _list_swap_claims(self, account: Account, replacement: Stream, *, is_final: bool) -> list[Subscription]:
+        """To a router, a swap is a group whose first leader hands over to a second one, which has no successor."""
+        group, config = replacement.group, replacement.assignment.final_config or replacement.config
+        key, node = _SWAP_KEY | group, self._leaders.local_id
+        queue = claim_queue(key, term=2 if is_final else 1, node=node, is_replicated=not is_final)
+        return [Subscription(account.number, subject, SWAP_TAG | group, queue) for subject in config.subjects]
 
     async def flush_output(self, group: int) -> None:
         """Wait until no message that the group's next leader republishes can overtake one of this node."""

@@ -162,8 +162,12 @@ class StreamLifecycle:
         """
         self._store.withdraw_interest(self._publish_subscriptions(group))
 
+    def cut_off(self, group: int) -> None:
+        """Like `drain`, but have the router refuse the messages in flight too."""
+        self._store.unsubscribe(self._publish_subscriptions(group))
+
     def resume(self, group: int) -> None:
-        """Undo `drain` after a failed leadership transfer."""
+        """Undo `drain` or `cut_off` after a failed leadership transfer or swap."""
         self._store.subscribe(self._publish_subscriptions(group))
 
     def _publish_subscriptions(self, group: int) -> list[Subscription]:

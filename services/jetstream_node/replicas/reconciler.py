@@ -18,6 +18,7 @@ from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
+from services.jetstream_node.replicas.swaps import Swaps
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.guarantees import allows_stale_reads
@@ -74,6 +75,7 @@ class Reconciler:
         lifecycle: StreamLifecycle,
         leaders: LeaderTracker,
         claims: Claims,
+        swaps: Swaps,
         log: Logger,
         domain: str = "",
     ) -> None:
@@ -83,6 +85,7 @@ class Reconciler:
         self._lifecycle = lifecycle
         self._leaders = leaders
         self._claims = claims
+        self._swaps = swaps
         self._log = log
         self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain, log=log)
         self._is_stopping = False
@@ -399,6 +402,7 @@ class Reconciler:
                 self._update_direct_gets(group, replica)
                 if not replica.lost_leadership:
                     self._claims.offer(group)
+                    self._swaps.on_subscribed(account, stream, assignment)
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:
@@ -421,6 +425,8 @@ class Reconciler:
             await self._store.execute(group, commands.Update(encode_engine_config(assignment.config)))
         replica.version = assignment.version
         await self._lifecycle.reconfigure(group)
+        if replica.is_serving and (owner := self._registry.by_group.get(group)):
+            self._swaps.on_subscribed(*owner, assignment)
 
     async def _quarantine_reason(self, group: int, assignment: StreamAssignment | None) -> str:
         """Return why a replica due for removal may hold the only copy of some messages, or an empty string."""

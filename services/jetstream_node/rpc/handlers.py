@@ -16,6 +16,7 @@ from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from services.jetstream_node.meta.formats import check_consumer_format
 from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
+from services.jetstream_node.replicas.swaps import Swaps
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
 from services.jetstream_node.schema.errors import ApiError, unavailable
@@ -50,7 +51,9 @@ class RpcHandlers:
         meta: MetaStore,
         info_builder: InfoBuilder,
         consumer_index: Callable[[Stream], ConsumerIndex],
+        swaps: Swaps,
     ) -> None:
+        self._swaps = swaps
         self._consumer_index = consumer_index
         self._registry = registry
         self._store = store
@@ -126,6 +129,9 @@ class RpcHandlers:
                 state = EMPTY_STATE if is_unused else (await self._store.query(group, queries.InfoRequest())).state
                 now = rfc3339(time.time_ns())  # clients subtract `leader_since`, which may be after the request
                 return await self._info_builder.stream_info(stream, state, now=now, versions=versions)
+            case messages.BeginSwap():
+                await self._swaps.begin(*registered)
+                return None
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)
             case messages.GetUsage():

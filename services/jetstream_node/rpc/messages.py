@@ -147,6 +147,10 @@ class MarkEmptied(Rpc[object], frozen=True, tag="emptied"):
     is_restore_step = True
 
 
+class BeginSwap(Rpc[object], frozen=True, tag="swap"):
+    """Have the stream leave its publishes to its staged replacement, and answer those that it has taken."""
+
+
 class Commit(Rpc[Committed], frozen=True, tag="commit"):
     """Commit a meta entry."""
 
@@ -200,7 +204,16 @@ def decode_call(call: object) -> Rpc[Any]:
     """Decode the call in a request. Raise ApiError if this build does not know it."""
     try:
         decoded: Rpc[Any] = variant_from_json(
-            call, GetInfo | GetUsage | GetTerm | GetConsumers | RestoreConsumer | LoadMessages | MarkEmptied | Commit
+            call,
+            GetInfo
+            | GetUsage
+            | GetTerm
+            | GetConsumers
+            | RestoreConsumer
+            | LoadMessages
+            | MarkEmptied
+            | BeginSwap
+            | Commit,
         )
     except ValueError:
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC: {call!r}") from None

@@ -29,7 +29,7 @@ from services.jetstream_node.rpc.messages import (
     decode_results,
 )
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.transport.publisher import Publisher
@@ -89,6 +89,12 @@ class PeerRpc:
                 if error.err_code != ErrorCode.UNAVAILABLE or (was_local and is_local):
                     raise
         return await self._call_once(group, call, data, is_local=is_local)
+
+    async def call_leader_within(self, group: int, call: Rpc[T], *, timeout_s: float) -> T:
+        """Like `call_leader`, but give up sooner. The call may still take effect."""
+        with trio.move_on_after(timeout_s):
+            return await self.call_leader(group, call)
+        raise unavailable(f"the stream's leader has not answered within {timeout_s:g} s")
 
     async def call_side_by_side(self, group: int, series: Iterable[Iterable[Rpc[object]]]) -> None:
         """Execute each series of calls in order, and several series at the same time. Raise the first ApiError."""

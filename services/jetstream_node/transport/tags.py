@@ -21,3 +21,5 @@ LOAD_ACCOUNT_TAG: Final = 7 << 32
 """Requests to load an account."""
 CLAIM_TAG: Final = 8 << 32
 """Interest that only informs routers. A claim adds its group."""
+SWAP_TAG: Final = CLAIM_TAG | 1 << 31
+"""A claim for a replacement, which adds its group. It may have the same subject as one of that group's own claims."""

@@ -24,6 +24,11 @@ impl GroupKey {
         self.number() == 0
     }
 
+    /// Returns whether the key stands for the swap of a restored stream, whose group has the same number.
+    pub(crate) fn is_swap(self) -> bool {
+        self.0 >> 32 == u64::from(u32::MAX)
+    }
+
     /// Returns the key of another group of the same meta group.
     pub(crate) fn with_number(self, number: u32) -> Self {
         Self(self.0 >> 32 << 32 | u64::from(number))

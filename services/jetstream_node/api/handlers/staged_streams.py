@@ -87,4 +87,4 @@ class StagedStreams:
         if staged is None or config is None or staged.created != activation.replacement_created:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND, "the stream has no such replacement")
         self._rules(request).check_replace(staged, config)
-        return await self._assigner.replace(account, staged)
+        return await self._assigner.replace(account, staged, live=live)

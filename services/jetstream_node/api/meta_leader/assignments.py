@@ -33,7 +33,10 @@ from services.shared.engine.operations import META
 from services.shared.system.causes import BEING_PURGED
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
+from services.shared.wire.stored_formats import REPLACEMENT_FORMAT, SWAP_FORMAT
+
+BEGIN_SWAP_S: Final = 2.0
+"""How long a replacement waits for the live stream to answer its last publishes. Less than `SWAP_S`."""
 
 
 class Move(Struct, frozen=True):
@@ -209,12 +212,23 @@ class StreamAssigner:
             await self._rpc.wait_removed(stream.group, current.hosts)
         return True
 
-    async def replace(self, account: Account, replacement: Stream) -> AssignmentChange:
-        """Activate a replacement. Pass the result to `finish_replace`."""
+    async def replace(self, account: Account, replacement: Stream, *, live: Stream | None) -> AssignmentChange:
+        """Activate a replacement, and delete the `live` stream. Pass the result to `finish_replace`."""
+        if live is not None and (self._meta.machine.store_format >= SWAP_FORMAT or len(self._meta.machine.nodes) < 2):
+            await self._begin_swap(account, live)
         change = await self._meta.commit(entries.ActivateReplacement(account.name, replacement.name))
         if change is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return change
+
+    async def _begin_swap(self, account: Account, live: Stream) -> None:
+        """A stream that does not answer is replaced all the same, since that may be why it is being restored."""
+        try:
+            await self._rpc.call_leader_within(live.group, messages.BeginSwap(), timeout_s=BEGIN_SWAP_S)
+        except ApiError as error:
+            self._log.warn(
+                f"JetStream: publishes to '{account.name} > {live.name}' may fail while it is replaced: {error}"
+            )
 
     async def finish_replace(self, account: Account, name: str, change: AssignmentChange) -> None:
         """Wait until the stream that had this name has stopped accepting messages. Hold only the account's lock."""

@@ -113,6 +113,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
         store,
         lifecycle=lifecycle,
         claims=Mock(),
+        swaps=Mock(),
         leaders=LeaderTracker(ME),
         log=Logger(lambda level, text, about: None),
     )

@@ -43,6 +43,7 @@ async def test_a_start_and_a_reload_open_one_batch_per_turn():
         SimpleNamespace(open=fail_to_open),
         lifecycle=None,
         claims=SimpleNamespace(is_enabled=False),
+        swaps=SimpleNamespace(),
         leaders=LeaderTracker(ME),
         log=Logger(lambda level, text, about: None),
     )

@@ -41,6 +41,7 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         store,
         lifecycle=unused,
         claims=SimpleNamespace(is_enabled=False),
+        swaps=SimpleNamespace(),
         leaders=LeaderTracker(ME),
         log=Logger(lambda level, text, about: None),
     )

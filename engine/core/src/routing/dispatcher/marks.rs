@@ -19,11 +19,14 @@ pub(crate) struct CopyMarks {
     list: String,
     /// Nothing behind a route or the link to the jetstream_node wants such a copy.
     pub(super) skips_nodes: bool,
+    /// A router keeps the message for a stream's replacement, so the stream that is draining must not get it too.
+    pub(super) awaits_swap: bool,
 }
 
 impl CopyMarks {
     pub(crate) fn new(marks: &[Mark], skips_nodes: bool) -> Self {
-        Self { list: marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" "), skips_nodes }
+        let awaits_swap = marks.iter().any(|mark| matches!(mark, Mark::Not(group) if group.is_swap()));
+        Self { list: marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" "), skips_nodes, awaits_swap }
     }
 
     /// Returns what to add to the queue list of a peer's copy.

@@ -135,7 +135,8 @@ impl<'a> Dispatcher<'a> {
             }
         }
         for (peer, at) in matched.peers.iter().zip(0..) {
-            let interested = peer.plain || (peer.draining && message.from_kind != ConnKind::Client);
+            let is_in_flight = || message.from_kind != ConnKind::Client && !self.marks.is_some_and(|m| m.awaits_swap);
+            let interested = peer.plain || (peer.draining && is_in_flight());
             let plain =
                 interested && reroutes == 0 && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
             if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
