@@ -597,6 +597,7 @@ impl FromPy for operations::Operation {
         "Restore" => fields!(value, Self::Restore { group, entries, is_granted }),
         "Assign" => fields!(value, Self::Assign { group, nodes }),
         "SetRemoved" => fields!(value, Self::SetRemoved { nodes }),
+        "Excuse" => fields!(value, Self::Excuse { group, change_id, seats }),
         "ChangeMembers" => fields!(value, Self::ChangeMembers { group, change_id, nodes }),
         "TransferLeadership" => fields!(value, Self::TransferLeadership { group, node }),
         "CompleteTransfer" => fields!(value, Self::CompleteTransfer { group, forwards_pulls }),
@@ -662,7 +663,7 @@ impl ToPy for operations::OperationReply {
     } }
 }
 impl FromPy for operations::Placement {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { initial_voters, nodes, has_first_leader })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { initial_voters, nodes, has_first_leader, seats })) }
 }
 impl ToPy for operations::QuotaUse {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
@@ -748,6 +749,9 @@ impl ToPy for operations::PeerId {
 }
 impl FromPy for operations::PeerId {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { node, storage_epoch })) }
+}
+impl FromPy for operations::Seat {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { holder, change_id })) }
 }
 impl FromPy for operations::BatchLimits {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { max_inflight_per_stream, max_inflight_total, max_msgs, timeout_ns })) }

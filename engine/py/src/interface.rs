@@ -88,7 +88,7 @@ pub mod operations {
     };
     pub use natsfleet_jetstream::storage::encryption::DataKey;
     pub use natsfleet_streams::api::{Storage, StreamSetup};
-    pub use natsfleet_streams::raft::{CatchUpPhase, CatchUpStatus, PeerId};
+    pub use natsfleet_streams::raft::{CatchUpPhase, CatchUpStatus, PeerId, Seat};
     pub use natsfleet_streams::stream::{BatchLimits, InfoTemplate, NamedPeer};
 }
 

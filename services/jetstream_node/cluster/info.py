@@ -92,7 +92,7 @@ def find_move_obstacle(context: ClusterContext, assignment: StreamAssignment) ->
     if assignment.awaits_replacement(context.list_removed()):
         leaving = _join_names(context, assignment.leaving_peers)
         return MoveStatus(f"waiting for a server that can replace {leaving}", "blocked")
-    needed = {peer for peer in assignment.peers if peer not in assignment.settled_peers}
+    needed = set(assignment.awaited_peers)
     for peers in (assignment.settled_peers, assignment.peers):
         if not has_quorum(peers, context.is_online):
             needed.update(peer for peer in peers if peer not in context.list_removed())
@@ -101,7 +101,7 @@ def find_move_obstacle(context: ClusterContext, assignment: StreamAssignment) ->
 
 
 def _describe_move_progress(context: ClusterContext, assignment: StreamAssignment) -> MoveStatus:
-    if added := [peer for peer in assignment.peers if peer not in assignment.settled_peers]:
+    if added := assignment.awaited_peers:
         return MoveStatus(f"waiting for {_join_names(context, added)} to catch up", "catchup")
     return MoveStatus("changing the members of the group", "membership")
 

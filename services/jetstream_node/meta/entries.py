@@ -49,6 +49,7 @@ class UpdateStream(Struct, frozen=True, tag="update", omit_defaults=True):
     """Replace a stream's configuration. `peers` and the time `started` are set only for a move.
 
     The `abandoned` hosts lose their replicas at once, and not when the move is complete. They need format 6.
+    The move does not wait for the `absent` peers, which get seats. They need format 12.
     """
 
     account: str
@@ -56,6 +57,7 @@ class UpdateStream(Struct, frozen=True, tag="update", omit_defaults=True):
     peers: tuple[int, ...] | None = None
     started: str = field(default="", name="begun")
     abandoned: tuple[int, ...] = ()
+    absent: tuple[int, ...] = ()
 
 
 class CompleteMove(Struct, frozen=True, tag="settled"):

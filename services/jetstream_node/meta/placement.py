@@ -166,6 +166,17 @@ def has_quorum(peers: Sequence[int], is_online: Callable[[int], bool]) -> bool:
     return sum(map(is_online, peers)) > len(peers) // 2
 
 
+def list_absent(peers: Sequence[int], settled: Sequence[int], is_online: Callable[[int], bool]) -> tuple[int, ...]:
+    """Return the new peers that are down, if a move from `settled` to `peers` should go on without them.
+
+    It should unless it would give up working replicas, or leave the stream without a quorum.
+    """
+    keeps_replicas = sum(map(is_online, peers)) >= sum(map(is_online, settled))
+    if not keeps_replicas or not has_quorum(peers, is_online):
+        return ()
+    return tuple(peer for peer in peers if peer not in settled and not is_online(peer))
+
+
 def available_bytes(candidate: Candidate, config: StreamConfig) -> int:
     """Return the node's unreserved bytes of the stream's kind of storage."""
     return candidate.memory_bytes if config.storage == "memory" else candidate.file_bytes

@@ -20,7 +20,7 @@ from services.jetstream_node.schema.config import StreamConfig
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.go_json.fields import OmitDefault
-from services.shared.wire.stored_formats import FIRST_LEADER_FORMAT
+from services.shared.wire.stored_formats import FIRST_LEADER_FORMAT, SEATS_FORMAT
 
 FIRST_GROUP: Final = 1
 VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12)
@@ -34,6 +34,17 @@ class MoveOrigin(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     peers: tuple[int, ...]
     config: StreamConfig
     started: str = field(default="", name="begun")
+
+
+class Seat(Struct, frozen=True, forbid_unknown_fields=True):
+    """Lets a node be a voter before it has opened the stream. It is void once the node has another storage epoch.
+
+    `since` is the log index of the move that reserved it, or 0 for an initial voter.
+    """
+
+    node_id: int = field(name="node")
+    storage_epoch: int
+    since: int = 0
 
 
 class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
@@ -59,6 +70,8 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """The group has started without an election. The key is absent before format 8."""
     final_config: OmitDefault[StreamConfig | None] = None
     """Set while the stream is staged under a temporary name, to replace the one that this configuration names."""
+    seats: OmitDefault[tuple[Seat, ...]] = ()
+    """A seat lasts while its node is a host. The key is absent before format 12."""
 
     @property
     def hosts(self) -> tuple[int, ...]:
@@ -76,6 +89,19 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def leaving_peers(self) -> tuple[int, ...]:
         """The settled peers that the move in progress takes the stream from."""
         return tuple(peer for peer in self.settled_peers if peer not in self.peers)
+
+    @property
+    def new_seats(self) -> tuple[Seat, ...]:
+        """The seats of the peers that the move in progress adds. It does not wait for them."""
+        return tuple(
+            seat for seat in self.seats if seat.node_id in self.peers and seat.node_id not in self.settled_peers
+        )
+
+    @property
+    def awaited_peers(self) -> tuple[int, ...]:
+        """The peers that must copy the stream before the move in progress can end."""
+        others = {*self.settled_peers, *(seat.node_id for seat in self.seats)}
+        return tuple(peer for peer in self.peers if peer not in others)
 
     @property
     def lacks_peers(self) -> bool:
@@ -156,9 +182,7 @@ class MetaStateMachine:
                 before = self.assignments.get((account, name))
                 if before is None or before.move_index != move_index:
                     return None
-                return self._put(
-                    before, replace(before, initial_voters=(), move_index=0, previous_hosts=(), origin=None)
-                )
+                return self._put(before, self._settle(before))
             case entries.CompleteRestore(account, name):
                 before = self.assignments.get((account, name))
                 return None if before is None else self._put(before, replace(before, restorer=0))
@@ -203,12 +227,24 @@ class MetaStateMachine:
         if before is None:
             return None
         after = replace(before, config=entry.config, version=index)
-        if entry.peers is not None and (entry.peers != before.peers or entry.abandoned):
+        if entry.peers is not None and (entry.peers != before.peers or entry.abandoned or entry.absent):
             origin = before.origin or MoveOrigin(peers=before.peers, config=before.config, started=entry.started)
             origin = replace(origin, peers=tuple(peer for peer in origin.peers if peer not in entry.abandoned))
             hosts = tuple(host for host in before.hosts if host not in entry.abandoned)
             after = replace(after, peers=entry.peers, move_index=index, previous_hosts=hosts, origin=origin)
+            seats = {seat.node_id: seat for seat in before.seats if seat.node_id in hosts}
+            for node_id in entry.absent:
+                if node_id in self.nodes:
+                    seats.setdefault(node_id, Seat(node_id, self.nodes[node_id].storage_epoch, index))
+            after = replace(after, seats=tuple(seats.values()))
         return self._put(before, after)
+
+    def _settle(self, moved: StreamAssignment) -> StreamAssignment:
+        """An initial voter that stays keeps its peer ID, since it may have been down ever since the creation."""
+        initial = [Seat(*voter) for voter in moved.initial_voters if voter[0] in moved.settled_peers]
+        by_node = {seat.node_id: seat for seat in (*initial, *moved.seats) if seat.node_id in moved.peers}
+        seats = tuple(by_node.values()) if self.store_format >= SEATS_FORMAT and len(moved.peers) > 1 else ()
+        return replace(moved, initial_voters=(), seats=seats, move_index=0, previous_hosts=(), origin=None)
 
     def _delete(self, account: str, name: str) -> StreamAssignment | None:
         if (before := self.assignments.pop((account, name), None)) is not None:

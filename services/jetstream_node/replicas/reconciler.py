@@ -26,7 +26,6 @@ from services.jetstream_node.streams.staging import encode_engine_config, is_eng
 from services.shared.engine import commands, queries
 from services.shared.engine.operations import (
     Assign,
-    ChangeMembers,
     GroupStatus,
     Quarantine,
     RemoveStream,
@@ -402,7 +401,7 @@ class Reconciler:
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:
-                self._store.operate_nowait(ChangeMembers(group, assignment.move_index, assignment.peers))
+                self._store.start_move(assignment)
                 replica.requested_move = assignment.move_index
             case Step.SETTLE:
                 await self._coordinator.on_move_complete(assignment)

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias, TypeVar, cast
 import trio
 
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
-from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from services.jetstream_node.meta.state_machine import AssignmentChange, Seat, StreamAssignment
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.streams.staging import encode_engine_config
 from services.jetstream_node.streams.subjects import DeadLetterSubjects
@@ -193,8 +193,17 @@ class WorkerClient:
             payload_bytes_max=self._payload_bytes_max,
         )
         voters = [operations.PeerId(*voter) for voter in assignment.initial_voters]
-        placement = operations.Placement(voters, assignment.hosts, assignment.has_first_leader)
+        placement = operations.Placement(
+            voters, assignment.hosts, assignment.has_first_leader, _convert_seats(assignment.seats)
+        )
         await self.operate(operations.OpenStream(setup, encode_engine_config(assignment.config), placement))
+
+    def start_move(self, assignment: StreamAssignment) -> None:
+        """Start the membership change of a stream that this node leads."""
+        group, change_id = assignment.group, assignment.move_index
+        if seats := assignment.new_seats:
+            self.operate_nowait(operations.Excuse(group, change_id, _convert_seats(seats)))
+        self.operate_nowait(operations.ChangeMembers(group, change_id, assignment.peers))
 
     async def execute(self, group: int, command: Command[T]) -> T:
         """Execute a command on a stream that this node leads."""
@@ -258,3 +267,7 @@ class WorkerClient:
     def unwatch(self, watch: int) -> None:
         """Cancel an interest watch."""
         self._worker.unwatch_interest(watch)
+
+
+def _convert_seats(seats: Sequence[Seat]) -> list[operations.Seat]:
+    return [operations.Seat(operations.PeerId(seat.node_id, seat.storage_epoch), seat.since) for seat in seats]

@@ -143,6 +143,15 @@ class PeerId(Struct, frozen=True):
     """Changes whenever the node loses log data."""
 
 
+class Seat(Struct, frozen=True):
+    """A place among a group's voters that is reserved for a node."""
+
+    holder: PeerId
+    """The node, as `MultiRaft::peer_id` returned it there."""
+    change_id: int
+    """The membership change that reserved the seat, or 0 for an initial voter."""
+
+
 class Placement(Struct, frozen=True):
     """The nodes that host a stream."""
 
@@ -152,6 +161,8 @@ class Placement(Struct, frozen=True):
     """Node IDs of the current members."""
     has_first_leader: bool
     """The initial voters start with a leader, without an election."""
+    seats: Sequence[Seat] = ()
+    """The peer IDs that are reserved for nodes which may not have opened the stream yet."""
 
 
 class OpenStream(Operation[None], frozen=True):
@@ -204,6 +215,14 @@ class SetRemoved(Operation[None], frozen=True):
     """Sets the nodes that the operator has removed. Recovery does not wait for them."""
 
     nodes: Sequence[int]
+
+
+class Excuse(Operation[None], frozen=True):
+    """Lets a later `ChangeMembers` with this `change_id` make the holders of `seats` voters, although they are down."""
+
+    group: int
+    change_id: int
+    seats: Sequence[Seat]
 
 
 class ChangeMembers(Operation[None], frozen=True):

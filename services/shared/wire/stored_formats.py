@@ -36,5 +36,7 @@ BACKUP_TIMES_FORMAT: Final = 9
 """The meta state has the times of backups."""
 PURGES_FORMAT: Final = 11
 """The meta state has the purges of accounts that are in progress."""
+SEATS_FORMAT: Final = 12
+"""A move can make a node that is down a voter."""
 CLOCKS_FORMAT: Final = 12
 """A node whose release reads this format sends its clock to the others, even before the cluster is finalized."""

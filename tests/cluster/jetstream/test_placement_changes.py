@@ -92,25 +92,61 @@ async def test_update_that_its_node_has_missed_is_enforced_and_a_later_one_is_re
         assert (info["config"]["max_msgs"], info["state"]["messages"]) == (5, 5)
 
 
-@pytest.mark.parametrize("moment", ["before", "during"])
-async def test_scaling_up_finishes_without_a_node_that_is_down(tmp_path, moment):
+async def expect_survival(cluster, *, lost, returning):
+    """The stream must need only its remaining replica and the node that was down while it changed."""
+    async with cluster.client("n1") as js:
+        await wait_for_stream(js, "S", lambda info: "desired" not in info["cluster"])
+        await publish(js, 2)
+    await cluster.kill(lost)
+    await cluster.start(returning)
+    await cluster.wait_for_new_leader("S", via="n1", excluding=[lost])
+    async with cluster.client("n1") as js:
+        await publish(js, 1)
+        assert (await js.state("S"))["messages"] == 6
+    assert not any("recovered" in server.log_text() for server in cluster.servers.values())
+
+
+@pytest.mark.parametrize("moment", ["before", "during", "before, with an outdated replica"])
+async def test_stream_scaled_up_without_a_node_survives_the_loss_of_another(tmp_path, moment):
     async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
         await lead_meta_group_on_n1(cluster)
-        host = (await js.create_stream("S"))["cluster"]["leader"]
+        is_outdated = "outdated" in moment
+        host = (await js.create_stream("S", num_replicas=3 if is_outdated else 1))["cluster"]["leader"]
         await publish(js, 3)
-        down = "n2" if host == "n3" else "n3"
-        if moment == "before":
+        down, lost = ("n2", "n3") if host == "n3" else ("n3", "n2")
+        if moment == "during":
+            cluster.pause(down)
+        else:
             await cluster.kill(down)
             await wait_until_offline(cluster, down)
-        else:
-            cluster.pause(down)
+        if is_outdated:
+            await js.api("STREAM.UPDATE.S", **CONFIG, num_replicas=1)
+            await wait_for_stream(js, "S", is_settled)
         await js.api("STREAM.UPDATE.S", **CONFIG, num_replicas=3)
         if moment == "during":
             await cluster.kill(down)
-        await cluster.wait_caught_up("S", via="n1", count=2)
-        await cluster.start(down)
-        await cluster.wait_caught_up("S", via="n1", count=3)
-        assert (await js.state("S"))["messages"] == 3
+        await expect_survival(cluster, lost=lost, returning=down)
+
+
+@pytest.mark.parametrize("change", ["peer removal", "move after creation"])
+async def test_stream_that_changed_a_peer_without_a_node_survives_the_loss_of_another(tmp_path, change):
+    async with (
+        jetstream_cluster(tmp_path, count=5, more=ACCOUNTS, tags={**TAGS, "n5": '"az:5"'}) as cluster,
+        cluster.client("n1") as js,
+    ):
+        await lead_meta_group_on_n1(cluster)
+        await cluster.kill("n4")
+        await wait_until_offline(cluster, "n4")
+        tags = ["!az:5"] if change == "peer removal" else ["!az:2", "!az:5"]
+        await js.create_stream("S", num_replicas=3, placement={"tags": tags})
+        await publish(js, 3)
+        if change == "peer removal":
+            await cluster.kill("n3")
+            await wait_until_offline(cluster, "n3")
+            await js.api("STREAM.PEER.REMOVE.S", peer="n3")
+        else:
+            await js.api("STREAM.UPDATE.S", **CONFIG, num_replicas=3, placement={"tags": ["!az:3", "!az:5"]})
+        await expect_survival(cluster, lost="n2", returning="n4")
 
 
 @pytest.mark.parametrize("remedy", ["peer removal", "scale down"])

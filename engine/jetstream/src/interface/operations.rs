@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use natsfleet_streams::api::{Storage, StreamConfig, StreamSetup, StreamState};
-use natsfleet_streams::raft::PeerId;
+use natsfleet_streams::raft::{PeerId, Seat};
 use natsfleet_streams::stream::{BatchLimits, InfoTemplate, NamedPeer};
 
 use super::{
@@ -53,6 +53,12 @@ pub enum Operation {
     /// Sets the nodes that the operator has removed. Recovery does not wait for them.
     SetRemoved {
         nodes: Vec<u32>,
+    },
+    /// Lets a later `ChangeMembers` with this `change_id` make the holders of `seats` voters, although they are down.
+    Excuse {
+        group: u32,
+        change_id: u64,
+        seats: Vec<Seat>,
     },
     /// Changes the members of a group that this node leads. Change IDs start at 1 in each group, and repeating a change is
     /// harmless. `MembershipChanged` reports its completion.
@@ -268,6 +274,9 @@ pub struct Placement {
     pub nodes: Vec<u32>,
     /// The initial voters start with a leader, without an election.
     pub has_first_leader: bool,
+    // The remaining fields are optional in Python.
+    /// The peer IDs that are reserved for nodes which may not have opened the stream yet.
+    pub seats: Vec<Seat>,
 }
 
 /// Byte limits by storage type. A limit that is absent means unlimited.

@@ -216,7 +216,7 @@ impl Lifecycle {
             }
         } else {
             // A replica with files but no WAL entries has lost its log and must rejoin.
-            raft.join(group, &placement.nodes, now_ns);
+            raft.join_seated(group, &placement.nodes, &placement.seats, !is_known && applied == 0, now_ns);
         }
         if is_known || applied > 0 {
             raft.start(group, applied, now_ns);

@@ -57,6 +57,7 @@ fn changed_group(operation: &Operation) -> Option<u32> {
         Operation::RemoveStream { group }
         | Operation::Quarantine { group, .. }
         | Operation::Assign { group, .. }
+        | Operation::Excuse { group, .. }
         | Operation::ChangeMembers { group, .. } => Some(*group),
         _ => None,
     }
@@ -117,6 +118,9 @@ impl StreamWorker {
 
             Operation::Assign { group, nodes } => self.raft.assign(group, &nodes),
             Operation::SetRemoved { nodes } => self.raft.set_removed(&nodes),
+            Operation::Excuse { group, change_id, seats } => {
+                self.raft.excuse(group, change_id, &seats, self.clock.elapsed_ns())
+            }
             Operation::ChangeMembers { group, change_id, nodes } => {
                 if self.replicas.get(group).is_some_and(Replica::is_in_memory) {
                     self.conversions.request(group, change_id, nodes, request_id);

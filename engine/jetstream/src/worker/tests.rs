@@ -342,7 +342,7 @@ impl Cluster {
     fn with(count: u32, config: &str) -> (Self, Placement) {
         let mut cluster = Self::new(count);
         let initial_voters = (1..=count).map(|node| cluster.worker(node).peer_id()).collect();
-        let placement = Placement { initial_voters, nodes: (1..=count).collect(), has_first_leader: false };
+        let placement = Placement { initial_voters, nodes: (1..=count).collect(), ..Placement::default() };
         (1..=count).for_each(|node| cluster.open(node, &placement, config));
         (cluster, placement)
     }
@@ -562,7 +562,7 @@ fn delivery_resumes_after_failed_transfer() {
 fn stream_moves_while_in_use() {
     let mut cluster = Cluster::new(4);
     let placement =
-        |nodes: &[u32]| Placement { initial_voters: Vec::new(), nodes: nodes.to_vec(), has_first_leader: false };
+        |nodes: &[u32]| Placement { initial_voters: Vec::new(), nodes: nodes.to_vec(), ..Placement::default() };
     let config = r#"{"name":"S","subjects":["a"],"storage":"memory"}"#;
     cluster.open(1, &placement(&[1]), config);
     cluster.wait_for("its role", |cluster| !cluster.member(1).events.is_empty());

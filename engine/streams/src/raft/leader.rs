@@ -355,7 +355,9 @@ impl Replica {
             })
         };
         let is_stale = |learner| self.is_stale_learner(learner, ctx);
-        if let Some(next) = self.members().next_step(caught_up).or_else(|| self.members().without_learners(is_stale)) {
+        let step =
+            self.members().next_step(caught_up).or_else(|| leader_state.absent.next_step(self.members(), caught_up));
+        if let Some(next) = step.or_else(|| self.members().without_learners(is_stale)) {
             return self.append_conf_change(&next, ctx);
         }
         let members = self.members();

@@ -91,6 +91,11 @@ impl ConfState {
     /// Returns the next configuration of the change, if it can proceed. All new voters and a quorum of the target
     /// voters must be `caught_up`; even a current voter may have an empty log.
     pub fn next_step(&self, caught_up: impl Fn(PeerId) -> bool) -> Option<Self> {
+        self.next_step_without(&[], caught_up)
+    }
+
+    /// Like `next_step`, but does not wait for the `absent` learners, and does not count them towards the quorum.
+    pub fn next_step_without(&self, absent: &[PeerId], caught_up: impl Fn(PeerId) -> bool) -> Option<Self> {
         if !self.voters_outgoing.is_empty() {
             return Some(Self { voters_outgoing: Vec::new(), learners: Vec::new(), ..self.clone() });
         }
@@ -99,7 +104,8 @@ impl ConfState {
             learner.or_else(|| self.voters.iter().find(|peer| peer.node == *node)).copied()
         };
         let voters: Vec<PeerId> = self.target_nodes.iter().map(peer_on).collect::<Option<_>>()?;
-        let learners_ready = voters.iter().all(|peer| self.voters.contains(peer) || caught_up(*peer));
+        let learners_ready =
+            voters.iter().all(|peer| self.voters.contains(peer) || absent.contains(peer) || caught_up(*peer));
         let same = voters.len() == self.voters.len() && voters.iter().all(|peer| self.voters.contains(peer));
         if voters.is_empty() || !learners_ready {
             return None;
@@ -108,7 +114,7 @@ impl ConfState {
             let settled = self.learners.is_empty();
             return (!settled).then(|| Self { learners: Vec::new(), ..self.clone() });
         }
-        if voters.iter().filter(|peer| caught_up(**peer)).count() <= voters.len() / 2 {
+        if voters.iter().filter(|peer| !absent.contains(peer) && caught_up(**peer)).count() <= voters.len() / 2 {
             return None;
         }
         Some(Self { voters, voters_outgoing: self.voters.clone(), learners: Vec::new(), ..self.clone() })

@@ -48,6 +48,7 @@ mod ready;
 mod replica;
 mod replication;
 mod retention;
+mod seats;
 mod snapshot_transfer;
 #[cfg(test)]
 mod tests;
@@ -63,6 +64,7 @@ pub use multi::MultiRaft;
 pub use payload_files::{PayloadPlan, PayloadPlanner, UnappliedEntry};
 pub use quorum_recovery::epoch;
 pub use reads::ReadTicket;
+pub use seats::Seat;
 pub use types::{
     CatchUpPhase, CatchUpStatus, CommittedEntry, FollowerStatus, GiveUpCause, GroupId, Membership, Notice, PeerId,
     RaftConfig, RaftError, RaftStatus, Ready, RecoveredGroup, Role, SnapshotChunk, SnapshotEvent,

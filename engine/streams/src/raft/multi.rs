@@ -211,7 +211,7 @@ impl<F: WalFiles> MultiRaft<F> {
         self.add(group, PeerId { node: self.settings.node, storage_epoch }, members, now_ns);
     }
 
-    fn add(&mut self, group: GroupId, me: PeerId, members: ConfState, now_ns: u64) {
+    pub(super) fn add(&mut self, group: GroupId, me: PeerId, members: ConfState, now_ns: u64) {
         match self.replicas.get_mut(&group) {
             // The configuration was lost to corruption.
             Some(existing) if existing.members().target_nodes.is_empty() => {

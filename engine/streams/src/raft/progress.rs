@@ -6,6 +6,7 @@ use std::sync::Arc;
 use natsfleet_core::invariants::{require, Checked};
 
 use super::membership::ConfState;
+use super::seats::AbsentVoters;
 use super::types::PeerId;
 use crate::wal::RecordReads;
 
@@ -194,6 +195,7 @@ pub struct LeaderState {
     pub transferee: Option<(PeerId, u64)>,
     /// The leader may finish the membership change that removes it.
     pub may_leave: bool,
+    pub absent: AbsentVoters,
     /// Send every follower an `Append` now, even without entries.
     pub send_heartbeat: bool,
     pub check_quorum_ns: u64,

@@ -192,7 +192,10 @@ class StreamAssigner:
             check_origins(config, account.streams)
         entry = entries.UpdateStream(account.name, config)
         if move is not None:
-            entry = entries.UpdateStream(account.name, config, move.peers, started=now, abandoned=move.abandoned)
+            absent = self._selector.list_unawaited(stream, move.peers)
+            entry = entries.UpdateStream(
+                account.name, config, move.peers, started=now, abandoned=move.abandoned, absent=absent
+            )
         if await self._meta.commit(entry) is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         self._advise(account.number, advisories.stream_action(stream.name, "modify"))

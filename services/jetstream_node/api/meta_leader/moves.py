@@ -84,12 +84,14 @@ class StreamMover:
         return Move(self._selector.place(stream, config))
 
     async def _plan_scaling(self, stream: Stream, config: StreamConfig) -> Move:
-        """A node that is down gets no replica now. `reconcile` adds the missing ones later."""
+        """In a stored format without seats, a node that is down gets no replica until `reconcile` finds it online."""
         assignment, is_online = stream.assignment, self._nodes.is_online
         if assignment.origin is not None and assignment.origin.config.placement != config.placement:
             raise ApiError(ErrorCode.MOVE_IN_PROGRESS)
         if all(self._list_quorums(stream)):
             placed = self._selector.place(stream, config)
+            if self._selector.has_seats:
+                return Move(placed)
             return Move(tuple(peer for peer in placed if is_online(peer) or peer in assignment.settled_peers))
         if config.num_replicas > stream.config.num_replicas or not any(map(is_online, assignment.hosts)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
@@ -218,9 +220,15 @@ class StreamMover:
         )
 
     def _plan_reconciliation(self, stream: Stream) -> Move | None:
-        """Drop the new peers that keep a stream from growing because they are absent, and add the missing ones."""
+        """Replace the new peers that keep a stream from growing because they are absent, and add the missing ones.
+
+        A move stops waiting for an absent peer that stays, unless that would cost the stream a working replica.
+        """
         peers, settled = stream.assignment.peers, stream.assignment.settled_peers
         if set(settled) < set(peers):
             peers = tuple(peer for peer in peers if peer in settled or not self._nodes.is_absent(peer))
-        peers = self._selector.add_missing(stream, peers)
-        return None if peers == stream.assignment.peers else Move(peers)
+        peers = self._selector.add_offline(stream, self._selector.add_missing(stream, peers))
+        if set(peers) != set(stream.assignment.peers):
+            return Move(peers)
+        is_stuck = self._selector.list_unawaited(stream, peers, is_patient=True)
+        return Move(stream.assignment.peers) if is_stuck else None

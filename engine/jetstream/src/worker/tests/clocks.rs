@@ -106,7 +106,7 @@ fn peers_vouch_for_the_clock_of_an_unreplicated_stream() {
             cluster.worker(node).raft.create(META, &voters, 0);
             cluster.worker(node).submit(Operation::SetFormat { version }, 0);
         }
-        let placement = Placement { initial_voters: vec![voters[0]], nodes: vec![1], has_first_leader: false };
+        let placement = Placement { initial_voters: vec![voters[0]], nodes: vec![1], ..Placement::default() };
         cluster.open(1, &placement, CONFIG);
         cluster.publish(3, b"");
         cluster.member(1).is_partitioned = true;

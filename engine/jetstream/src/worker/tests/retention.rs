@@ -91,7 +91,7 @@ impl Wiped {
 
     fn open_other_stream(&mut self) {
         let initial_voters = vec![self.cluster.worker(self.leader).peer_id()];
-        let placement = Placement { initial_voters, nodes: vec![self.leader], has_first_leader: false };
+        let placement = Placement { initial_voters, nodes: vec![self.leader], ..Placement::default() };
         self.cluster.open_group(
             self.leader,
             OTHER,

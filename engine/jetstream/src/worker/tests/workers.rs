@@ -16,7 +16,7 @@ impl Cluster {
         self.workers = workers;
         self.start(1);
         let placement =
-            Placement { initial_voters: vec![self.worker(1).peer_id()], nodes: vec![1], has_first_leader: false };
+            Placement { initial_voters: vec![self.worker(1).peer_id()], nodes: vec![1], ..Placement::default() };
         for group in GROUPS {
             self.open_group(1, group, &placement, &config.replace("\"S\"", &format!("\"S{group}\"")));
         }

@@ -34,7 +34,7 @@ async def scale_down(assignment, *, online, returning):
     mover = StreamMover(
         Mock(),
         SimpleNamespace(store_format=ABANDON_FORMAT),
-        Mock(place=lambda stream, config: (3,)),
+        Mock(has_seats=False, place=lambda stream, config: (3,)),
         SimpleNamespace(is_online=online.__contains__),
         SimpleNamespace(has_leader=has_leader),
         SimpleNamespace(by_group={}),
