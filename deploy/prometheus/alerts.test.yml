@@ -254,6 +254,16 @@ tests:
             exp_annotations: {summary: "n1:8222 is disconnected from its hub.", runbook: "docs/runbook.md#hubunreachable"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_jetstream_domain_split{instance="n1:8222"}', values: 0x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetDomainSplit, eval_time: 19m}
+      - alertname: NatsfleetDomainSplit
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 runs a second JetStream in its domain.", runbook: "docs/runbook.md#domainsplit"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_certificate_rejected{instance="n1:8222"}', values: 0x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetCertificateRejected, eval_time: 19m}

@@ -169,6 +169,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is disconnected from its hub."
           runbook: docs/runbook.md#hubunreachable
+      - alert: NatsfleetDomainSplit
+        expr: natsfleet_jetstream_domain_split == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs a second JetStream in its domain."
+          runbook: docs/runbook.md#domainsplit
       - alert: NatsfleetCertificateRejected
         expr: natsfleet_certificate_rejected == 1
         for: 1m

@@ -86,7 +86,10 @@ class JetStreamService:
         self._configure_backups(options)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
         listen = partial(api.server.listen, resources.worker)
-        self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
+        self._subscriptions = ApiSubscriptions(
+            listen, accounts, core.meta.machine, router, nodes=core.nodes, meta_group=core.meta_group, log=log
+        )
+        self._subscriptions.configure(options, standalone=core.settings.standalone)
         operators = options.operators
         self._loading = AccountLoading(
             core.registry,
@@ -176,7 +179,7 @@ class JetStreamService:
         if core.settings.standalone:
             await served.wait()
         # In a cluster, peers leave requests to this node as soon as it is back online.
-        self._subscriptions.enable()
+        self._subscriptions.enable(nursery)
         with trio.move_on_after(RECOVERY_TIMEOUT_S):
             await served.wait()
         core.source_links.enable()
@@ -238,7 +241,7 @@ class JetStreamService:
         self._restrict_reads(restricted_accounts(options))
         self._configure_backups(options)
         self._node.reload(options.jetstream)
-        self._subscriptions.update()
+        self._subscriptions.configure(options, standalone=self._core.settings.standalone)
 
     def _change_accounts(self, options: Options, changed: tuple[AccountOptions, ...]) -> None:
         """Apply an update from the resolver. Streams are visited only if it can affect one."""

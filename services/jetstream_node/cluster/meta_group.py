@@ -114,6 +114,17 @@ class MetaGroup:
         """Never form or join a meta group, because nats-server runs JetStream in this cluster."""
         self._may_bootstrap = False
 
+    @property
+    def is_separate_from_hub(self) -> bool:
+        """Whether the hub has declined to share JetStream, at its last contact with this node in this domain."""
+        return self._file.separate_domain == self._nodes.local.domain
+
+    def remember_hub(self, *, is_separate: bool) -> None:
+        """Persist the hub's answer, for a start during which it cannot be reached."""
+        if is_separate != self.is_separate_from_hub:
+            self._file.separate_domain = self._nodes.local.domain if is_separate else None
+            self._save(self._file.vote)  # if that fails, the next start has the earlier answer
+
     def on_diverged(self) -> None:
         """Rejoin, because the meta group has recovered without entries that this node holds."""
         self._has_diverged = True

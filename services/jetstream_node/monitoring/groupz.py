@@ -122,6 +122,7 @@ class GroupReporter:
             store_format=self._machine.store_format,
             can_finalize=self._machine.has_held_streams
             and all(node.store_format_max > self._machine.store_format for node in self._nodes.online_nodes()),
+            is_split=self._health.is_split,
             findings=Findings() if self._health.defers_to_hub else findings,
             harms=self._inspector.list_harms(),
             waits=self._inspector.list_waits(),

@@ -9,6 +9,7 @@ import trio
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.extension import Stance
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.monitoring.healthz import NodeHealth
 from services.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
@@ -75,11 +76,18 @@ class HealthMonitor:
         """Whether another server runs JetStream for this node's clients, so that the local groups do not matter."""
         return self._router.defers_to_hub
 
+    @property
+    def is_split(self) -> bool:
+        """Whether this node serves its own streams, although another server runs JetStream for its domain."""
+        return self._router.stance is Stance.SPLIT
+
     async def state(self, *, with_replicas: bool) -> NodeHealth:
         """Return the node's health.
 
         Only `with_replicas` queries the stream worker. If that does not answer, the reason is the answer.
         """
+        if self._router.stance is Stance.WAITING:
+            return NodeHealth(is_lame_duck=self._router.info.lame_duck, meta=self._describe_wait())
         if not with_replicas or self.defers_to_hub:
             return NodeHealth(is_lame_duck=self._router.info.lame_duck)
         # Collect these before querying the stream worker, so that its response covers every stream seen as open.
@@ -141,6 +149,13 @@ class HealthMonitor:
         if scope.cancelled_caught:
             raise WorkerBlockedError(describe_stall(max(stalled_s, after_s)))
         return result
+
+    def _describe_wait(self) -> str:
+        if self._router.info.hub_refusal:
+            return (
+                "JetStream is waiting for a hub to extend, but the hub does not share its JetStream with this leafnode"
+            )
+        return "JetStream is waiting for the hub, whose domain this leafnode may extend"
 
     def _reaches_meta_leader(self) -> bool:
         """Return whether requests from this node's clients can reach a meta leader."""

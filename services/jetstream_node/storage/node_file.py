@@ -46,6 +46,7 @@ class StoredNode(msgspec.Struct, frozen=True):
     revision: int = 0
     is_alone: bool = field(default=False, name="alone")
     is_unverified: bool = field(default=False, name="unverified")
+    separate_domain: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class NodeFindings(NamedTuple):
@@ -96,6 +97,8 @@ class NodeFile:
         """The meta group has no other member, so no other node can supply its state."""
         self.is_unverified = stored.is_unverified
         """The node's streams may belong to another node ID or meta group, whose entries cannot order their deletion."""
+        self.separate_domain = None if stored.separate_domain is msgspec.UNSET else stored.separate_domain
+        """The domain that this leafnode had when its hub last declined to share JetStream."""
         self.is_complete = stored.revision > 0
         """The store had a manifest and both copies of this file and of the meta state, and so must still have them."""
         self._revision = max(copy.revision for copy in (first, second, stored) if copy is not None)
@@ -138,6 +141,7 @@ class NodeFile:
             revision=self._revision if has_copy else 0,
             is_alone=self.is_alone,
             is_unverified=self.is_unverified,
+            separate_domain=msgspec.UNSET if self.separate_domain is None else self.separate_domain,
         )
         for file in files:
             self.files.write(file, msgspec.json.encode(stored).decode())

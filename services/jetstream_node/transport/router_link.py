@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import trio
 
+from services.jetstream_node.meta.extension import Stance
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.role_link.dialer import LinkDialer
@@ -28,8 +29,7 @@ class RouterLink:
         self._dialer = LinkDialer(plan, log)
         self._cid = 0
         self._closed = trio.Event()
-        self.defers_to_hub = False
-        """Whether the router forwards API requests to the hub."""
+        self.stance = Stance.OWN
         routes = plan.options.cluster.routes if plan.options.cluster is not None else ()
         self.info = RouterInfo(expected_nodes=max(len(routes) + 1, 2))
         self.info_received = trio.Event()
@@ -55,7 +55,12 @@ class RouterLink:
         self._log.warn(f"JetStream lost its link to the router ({reason}); reconnecting")
         self._closed.set()
 
-    def defer_to_hub(self, defers: bool) -> None:
+    @property
+    def defers_to_hub(self) -> bool:
+        """Whether the router forwards API requests to a hub that offers to take them."""
+        return self.stance in (Stance.WAITING, Stance.DEFERRING)
+
+    def take_stance(self, stance: Stance) -> None:
         """Tell the router whether to forward API requests to the hub."""
-        self.defers_to_hub = defers
-        self._engine.send_to_peer(self._cid, info_line(JetStreamInfo(defers_to_hub=defers)))
+        self.stance = stance
+        self._engine.send_to_peer(self._cid, info_line(JetStreamInfo(defers_to_hub=self.defers_to_hub)))

@@ -54,6 +54,7 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
             "1 if all online nodes read a later stored format than the one in use.",
             report.can_finalize,
         ),
+        ("domain_split", "1 if this node's streams are apart from the others of its domain.", report.is_split),
         ("encryption_pending", "1 until all files are authenticated under the current key.", encryption.is_pending),
         ("encryption_pending_streams", "Streams whose files remain to be rewritten.", encryption.streams_pending),
     ):

@@ -40,7 +40,7 @@ def find_problems(seen: Observation) -> list[Problem]:
     """Return every problem, the worst first. One whose start is unknown has no `since`."""
     checks = _Checks(seen)
     found = [*checks.servers(), *checks.groups(), *checks.versions(), *checks.leafnodes(), *checks.credentials()]
-    found += checks.backups()
+    found += [*checks.backups(), *checks.domains()]
     routers = {name: server.router for name, server in seen.servers.items()}
     reports = {report.name: report for report in seen.jetstream}
     nodes = [NodeReports(name, routers.get(name), reports.get(name)) for name in {**routers, **reports}]
@@ -188,6 +188,14 @@ class _Checks:
         for name in {name for router in routers for name in router.expected_leafnodes} - known:
             cause = "It is in `expected_leafnodes`, and has no connection to any server."
             yield self._problem("LeafnodeMissing", f"Edge site {name} is not connected", cause, leafnode=name)
+
+    def domains(self) -> Iterator[Problem]:
+        for name in (report.name for report in self._seen.jetstream if report.is_split):
+            cause = (
+                "It has streams of its own, although its hub, or a nats-server in its cluster, runs JetStream for the "
+                "same domain. Clients on the two sides see different streams."
+            )
+            yield self._problem("DomainSplit", f"{name} runs a second JetStream in its domain", cause, server=name)
 
     def credentials(self) -> Iterator[Problem]:
         now_s, users = self._seen.now_s, dict[Expiry, list[str]]()

@@ -61,6 +61,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "GatewayDown": Kind("warning", "Check that cluster, the link to it, and the gateway's credentials."),
     "LeafnodeMissing": Kind("warning", "Check the edge site's process, link and credentials."),
     "HubUnreachable": Kind("warning", "Check the link to the hub, and this site's credentials."),
+    "DomainSplit": Kind("warning", "Give this site a domain of its own, or move its streams to the hub."),
     "SourceSilent": Kind("warning", "Check that the origin stream exists and that its site is connected."),
     "RouteDown": Kind("warning", "Check the other node, its address, and the credentials of the route."),
     "CertificateRejected": Kind(

@@ -40,6 +40,8 @@ from services.shared.telemetry.log import About, Logger
 from services.shared.wire.close_reasons import CloseReason
 
 ERROR_CHARS_MAX: Final = 200
+OFFER_TIMEOUT_S: Final = 3.0
+"""A hub offers its JetStream as it accepts the connection, and says nothing if it has none to offer."""
 
 
 class RemotesConfig(Struct, frozen=True, kw_only=True):
@@ -273,7 +275,18 @@ class LeafnodeService:
         if not closed.is_set():
             with Boundary(self._log, "a system event"):
                 self.connect_handler.on_connected(peer)
+            if peer.account == self.connect_handler.directory.system_account and self._nursery is not None:
+                self._nursery.start_soon(self._await_offer, cid, info)
         return closed
+
+    async def _await_offer(self, cid: int, hub: HubInfo) -> None:
+        """Tell a JetStream role that waits for its hub if no offer is coming."""
+        domain = self.connect_handler.shared_domain
+        if hub.domain != self.connect_handler.server.domain:
+            domain.on_refusal("other_domain")
+            return
+        await trio.sleep(OFFER_TIMEOUT_S if hub.is_natsfleet else 0)
+        domain.end_wait(cid)
 
     def list_errors(self) -> list[str]:
         """Return why the remotes without a connection have none."""

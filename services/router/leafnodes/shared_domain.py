@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from services.router.leafnodes.policy import with_denied
 from services.shared.identity.permissions import Permissions
+from services.shared.role_link.info import HubRefusal
 
 
 class LeafConnection(Struct, frozen=True, kw_only=True):
@@ -53,6 +54,8 @@ class SharedDomain:
         self._offering: set[int] = set()
         self.on_offer: Callable[[], None] = lambda: None
         """Called when a hub offers its streams."""
+        self.on_refusal: Callable[[HubRefusal], None] = lambda refusal: None
+        """Called when a hub turns out not to."""
 
     def leaf_joined(self, cid: int, leaf: LeafConnection, *, extends: bool) -> None:
         """Register a leafnode. `extends` is true for a system account connection that may share this server's domain."""
@@ -74,6 +77,11 @@ class SharedDomain:
         self._offering.add(cid)
         self._apply(cid, self._hubs[cid].effective(opens_outgoing=self._defers))
         self.on_offer()
+
+    def end_wait(self, cid: int) -> None:
+        """Take the silence of a hub that is still connected as its refusal."""
+        if cid in self._hubs and cid not in self._offering:
+            self.on_refusal("not_offered")
 
     def defer(self, defers: bool) -> None:
         """Set whether local JetStream defers API requests to the hub. Only one of the two may respond."""

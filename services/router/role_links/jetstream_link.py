@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from services.shared.engine.native import ForwardingEngine
-from services.shared.role_link.info import JetStreamInfo, RemoteCluster, RouterInfo, info_line
+from services.shared.role_link.info import HubRefusal, JetStreamInfo, RemoteCluster, RouterInfo, info_line
 from services.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:
@@ -77,6 +77,10 @@ class JetStreamLink:
     def extend_hub(self) -> None:
         """Report that the hub offers to share its JetStream domain."""
         self._update(replace(self._info, extends_hub=True))
+
+    def report_refusal(self, refusal: HubRefusal) -> None:
+        """Report that a hub does not share its JetStream domain."""
+        self._update(replace(self._info, hub_refusal=refusal))
 
     def join_nats_server(self) -> None:
         """Report that nats-server peers run JetStream in this cluster."""

@@ -118,6 +118,7 @@ class NodeRoles:
             outages.on_change = self._jetstream.update_outages
             self._domain = domain
             domain.on_offer = self._jetstream.extend_hub
+            domain.on_refusal = self._jetstream.report_refusal
             domain.defer(self._defers_to_hub)
 
     def _defer(self, defers: bool) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -12,6 +12,9 @@ from services.shared.engine.limits import UNLIMITED_PAYLOAD, UNLIMITED_SUBSCRIPT
 
 FIRST_LINK_CID: Final = 1 << 62
 """First connection ID for role links, far above any client ID."""
+
+HubRefusal: TypeAlias = Literal["", "other_domain", "not_offered"]
+"""Why a hub that was reached in the system account does not share its JetStream. Empty if none has declined."""
 
 
 def is_link(cid: int) -> bool:
@@ -66,6 +69,7 @@ class RouterInfo(msgspec.Struct, frozen=True):
     """Accounts whose leafnode remote has `jetstream_cluster_migrate` and is disconnected."""
     follows_claims: bool = False
     """The router is of a release that knows claims (ADR-0059)."""
+    hub_refusal: HubRefusal = ""
 
     def reaches(self, server_id: str, cluster: str) -> bool:
         """Return whether all accounts have a route or gateway to a server."""

@@ -358,6 +358,8 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     store_format: int = 0
     can_finalize: bool = False
     """The store has streams, and all online nodes read a later format than `store_format`."""
+    is_split: bool = False
+    """The node has streams of its own, although its hub or a nats-server in its cluster runs the same domain."""
     findings: Findings = Findings()
     harms: list[Harm] = []
     waits: list[ConsumerWait] = []

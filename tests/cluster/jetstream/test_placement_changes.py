@@ -95,7 +95,7 @@ async def test_update_that_its_node_has_missed_is_enforced_and_a_later_one_is_re
 async def expect_survival(cluster, *, lost, returning):
     """The stream must need only its remaining replica and the node that was down while it changed."""
     async with cluster.client("n1") as js:
-        await wait_for_stream(js, "S", lambda info: "desired" not in info["cluster"])
+        await wait_for_stream(js, "S", is_settled)
         await publish(js, 2)
     await cluster.kill(lost)
     await cluster.start(returning)

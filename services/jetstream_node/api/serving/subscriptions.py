@@ -1,15 +1,23 @@
-"""Decides whether this node serves the API, or leaves it to a hub or a nats-server in its cluster."""
+"""Applies the rules of `meta.extension`: serves the API, or leaves it to a hub or a nats-server in this cluster."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from typing import Final
 
+import trio
+
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.meta_group import MetaGroup
+from services.jetstream_node.meta.extension import Facts, Intent, Stance, decide, read_intent
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.transport.router_link import RouterLink
-from services.shared.accounts.registry import system_account
 from services.shared.config.options.node import Options
 from services.shared.role_link.info import RouterInfo
 from services.shared.telemetry.log import Logger
+
+REVIEW_INTERVAL_S: Final = 0.25
+"""A node that waits for its hub checks this often whether the other nodes still do."""
 
 
 class ApiSubscriptions:
@@ -21,54 +29,94 @@ class ApiSubscriptions:
         accounts: Collection[int],
         machine: MetaStateMachine,
         router: RouterLink,
-        options: Options,
+        *,
+        nodes: Membership,
+        meta_group: MetaGroup,
         log: Logger,
     ) -> None:
         self._listen = listen
         self._accounts = accounts
         self._machine = machine
         self._router = router
-        self._domain = options.jetstream.domain if options.jetstream else ""
+        self._nodes = nodes
+        self._meta_group = meta_group
         self._log = log
-        self._accepts_requests = False
-        remotes = options.leafnodes.remotes if options.leafnodes is not None else ()
-        # A hub shares its domain only over a connection in the system account.
-        can_extend = any(remote.account == system_account(options) for remote in remotes)
-        self._extends_hub = can_extend and options.js_domain.extension_hint == "will_extend"
-        self._defers_to_hub: bool | None = None
+        self._nursery: trio.Nursery | None = None
+        """Set once the node accepts requests."""
+        self._intent = Intent.OWN
+        self._is_shared = False
+        self._is_separate = meta_group.is_separate_from_hub
 
-    def enable(self) -> None:
-        """Start accepting requests."""
-        self._accepts_requests = True
+    def configure(self, options: Options, *, standalone: bool) -> None:
+        """Take the options of a start or a reload. A reload does not make a node wait that serves the API already."""
+        self._is_separate |= self._nursery is not None and self._router.stance is Stance.OWN
+        self._intent = read_intent(options, standalone=standalone)
         self.update()
 
+    def enable(self, nursery: trio.Nursery) -> None:
+        """Start accepting requests."""
+        self._nursery = nursery
+        self.update()
+
+    async def _review_while_waiting(self) -> None:
+        while self._router.stance is Stance.WAITING:
+            await trio.sleep(REVIEW_INTERVAL_S)
+            self._is_separate |= any(node.has_own_jetstream for node in self._nodes.online_nodes())
+            self._review()
+
     def on_router_info(self, info: RouterInfo) -> None:
-        """Learn that another server runs JetStream for this domain. This holds until a restart."""
-        if (info.extends_hub or info.joins_nats_server) and not self._extends_hub:
-            self._extends_hub = True
+        """Learn whether another server runs JetStream for this domain. If one does, that holds until a restart."""
+        if info.extends_hub or info.joins_nats_server:
+            is_new, self._is_shared = not self._is_shared, True
+            self._meta_group.remember_hub(is_separate=False)
+        elif is_new := self._intent.is_ended_by(info.hub_refusal):
+            self._is_separate = True
+            self._meta_group.remember_hub(is_separate=True)
+        if is_new:
+            self._review()
+
+    def _decide(self) -> Stance:
+        has_streams = bool(self._machine.assignments)
+        facts = Facts(is_shared=self._is_shared, is_separate=self._is_separate, has_streams=has_streams)
+        return decide(self._intent, facts)
+
+    def _review(self) -> None:
+        if self._decide() is not self._router.stance:
             self.update()
 
     def update(self) -> None:
-        """Subscribe to the API in every account, unless a hub or nats-server serves it and there are no local streams."""
-        if not self._accepts_requests:
+        """Subscribe to the API in every account, unless another server serves it, or may turn out to."""
+        if self._nursery is None:
             return
-        defers = self._extends_hub and not self._machine.assignments
-        self._listen(() if defers else self._accounts)
-        if not self._extends_hub or defers == self._defers_to_hub:
-            return
-        self._defers_to_hub = defers
-        self._router.defer_to_hub(defers)
-        if self._router.info.joins_nats_server and defers:
-            self._log.info("JetStream in this cluster is run by nats-server; this node stores no streams")
-        elif self._router.info.joins_nats_server:
-            self._log.error(
-                "This node has streams, and a nats-server in its cluster runs JetStream too. Clients see different streams "
-                "on each: separate the two, or give them different domains"
-            )
-        elif defers:
-            self._log.info(f"Extending JetStream domain {self._domain!r}: the hub answers API requests")
-        else:
-            self._log.error(
-                f"JetStream not extended: this leafnode shares domain {self._domain!r} with its hub but has streams "
-                "of its own. Give it another domain, or move the streams to the hub and restart"
-            )
+        before, stance = self._router.stance, self._decide()
+        self._listen(self._accounts if stance in (Stance.OWN, Stance.SPLIT) else ())
+        self._nodes.update_local(has_own_jetstream=stance is Stance.OWN)
+        if stance is not before:
+            self._router.take_stance(stance)
+            self._report(stance)
+            self._nursery.start_soon(self._review_while_waiting)
+
+    def _report(self, stance: Stance) -> None:
+        domain, is_nats_server = self._nodes.local.domain, self._router.info.joins_nats_server
+        match stance:
+            case Stance.WAITING:
+                self._log.warn(
+                    f"JetStream is waiting for the hub, whose domain {domain!r} this leafnode may extend. "
+                    "To run a JetStream of its own without waiting, set `extension_hint: no_extend`"
+                )
+            case Stance.OWN:
+                self._log.info("JetStream no longer waits for the hub: this site runs a JetStream of its own")
+            case Stance.DEFERRING if is_nats_server:
+                self._log.info("JetStream in this cluster is run by nats-server; this node stores no streams")
+            case Stance.DEFERRING:
+                self._log.info(f"Extending JetStream domain {domain!r}: the hub answers API requests")
+            case Stance.SPLIT if is_nats_server:
+                self._log.error(
+                    "This node has streams, and a nats-server in its cluster runs JetStream too. Clients see "
+                    "different streams on each: separate the two, or give them different domains"
+                )
+            case Stance.SPLIT:
+                self._log.error(
+                    f"JetStream not extended: this leafnode shares domain {domain!r} with its hub but has streams "
+                    "of its own. Give it another domain, or move the streams to the hub and restart"
+                )
