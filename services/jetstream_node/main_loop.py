@@ -179,7 +179,7 @@ class JetStreamService:
         if core.settings.standalone:
             await served.wait()
         # In a cluster, peers leave requests to this node as soon as it is back online.
-        self._subscriptions.enable(nursery)
+        self._subscriptions.enable()
         with trio.move_on_after(RECOVERY_TIMEOUT_S):
             await served.wait()
         core.source_links.enable()
@@ -289,6 +289,8 @@ class JetStreamService:
                         self._loading.on_request(event)
                     elif self._resolver is None or not self._resolver.handle_event(event):
                         (self._node if tag >= REQUEST_TAG else self._monitoring).on_message(event)
+                    if tag == ANNOUNCEMENT_TAG:
+                        self._subscriptions.on_announcement()
                 except Exception as error:
                     report_internal_error(self._core.resources.log, "a JetStream subscription", error)
             case InterestChanged(watch, interested):

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Final
-
-import trio
 
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.meta_group import MetaGroup
@@ -15,9 +12,6 @@ from services.jetstream_node.transport.router_link import RouterLink
 from services.shared.config.options.node import Options
 from services.shared.role_link.info import RouterInfo
 from services.shared.telemetry.log import Logger
-
-REVIEW_INTERVAL_S: Final = 0.25
-"""A node that waits for its hub checks this often whether the other nodes still do."""
 
 
 class ApiSubscriptions:
@@ -41,26 +35,25 @@ class ApiSubscriptions:
         self._nodes = nodes
         self._meta_group = meta_group
         self._log = log
-        self._nursery: trio.Nursery | None = None
-        """Set once the node accepts requests."""
+        self._accepts_requests = False
         self._intent = Intent.OWN
         self._is_shared = False
         self._is_separate = meta_group.is_separate_from_hub
 
     def configure(self, options: Options, *, standalone: bool) -> None:
         """Take the options of a start or a reload. A reload does not make a node wait that serves the API already."""
-        self._is_separate |= self._nursery is not None and self._router.stance is Stance.OWN
+        self._is_separate |= self._accepts_requests and self._router.stance is Stance.OWN
         self._intent = read_intent(options, standalone=standalone)
         self.update()
 
-    def enable(self, nursery: trio.Nursery) -> None:
+    def enable(self) -> None:
         """Start accepting requests."""
-        self._nursery = nursery
+        self._accepts_requests = True
         self.update()
 
-    async def _review_while_waiting(self) -> None:
-        while self._router.stance is Stance.WAITING:
-            await trio.sleep(REVIEW_INTERVAL_S)
+    def on_announcement(self) -> None:
+        """Stop waiting for the hub if another node of the meta group has, or if that group has got a stream."""
+        if self._router.stance is Stance.WAITING:
             self._is_separate |= any(node.has_own_jetstream for node in self._nodes.online_nodes())
             self._review()
 
@@ -86,7 +79,7 @@ class ApiSubscriptions:
 
     def update(self) -> None:
         """Subscribe to the API in every account, unless another server serves it, or may turn out to."""
-        if self._nursery is None:
+        if not self._accepts_requests:
             return
         before, stance = self._router.stance, self._decide()
         self._listen(self._accounts if stance in (Stance.OWN, Stance.SPLIT) else ())
@@ -94,7 +87,6 @@ class ApiSubscriptions:
         if stance is not before:
             self._router.take_stance(stance)
             self._report(stance)
-            self._nursery.start_soon(self._review_while_waiting)
 
     def _report(self, stance: Stance) -> None:
         domain, is_nats_server = self._nodes.local.domain, self._router.info.joins_nats_server

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.meta.placement import Candidate, select_peers
+from services.jetstream_node.meta.placement import Candidate, list_absent, select_peers
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.go_json.decoding import from_json
@@ -78,3 +78,19 @@ def test_current_peers_are_kept() -> None:
     assert select_peers(stream(2), nodes, current_peers=(3, 2)) == (3, 2)
     assert select_peers(stream(1), nodes, current_peers=(3, 2)) == (3,)
     assert select_peers(stream(3), nodes, current_peers=(4, 3, 2)) == (3, 2, 1)
+
+
+@pytest.mark.parametrize(
+    ("settled", "peers", "online", "absent"),
+    [
+        ((1,), (1, 2, 3), {1, 2}, (3,)),
+        ((1,), (1, 2, 3), {1}, ()),
+        ((1, 2, 3), (1, 2, 4), {1, 2}, (4,)),
+        ((1, 2, 3), (1, 2, 4), {1, 2, 3}, ()),
+        ((1, 2, 3), (4, 5, 6), {1, 2, 4, 5}, (6,)),
+    ],
+)
+def test_move_goes_on_without_a_node_only_if_it_keeps_a_quorum_and_its_working_replicas(
+    settled: tuple[int, ...], peers: tuple[int, ...], online: set[int], absent: tuple[int, ...]
+) -> None:
+    assert list_absent(peers, settled, online.__contains__) == absent

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, Seat, StreamAssignment
 
 
 def create_entry(name: str, account: str = "A", **extra: Any) -> MetaEntry:
@@ -152,3 +152,22 @@ def test_snapshot_encodes_no_stream_again(is_restored: bool) -> None:
         calls.append(count_calls(machine.snapshot))
         assert machine.snapshot() == expected
     assert calls[0] == calls[1]
+
+
+def test_node_that_leaves_a_stream_never_gets_the_same_seat_again() -> None:
+    machine = MetaStateMachine()
+
+    def apply(entry: MetaEntry) -> AssignmentChange | None:
+        return machine.apply(machine.applied + 1, entry)
+
+    def move(peers: list[int], absent: list[int]) -> tuple[Seat, ...]:
+        order = after(apply(update_entry("S", peers=peers, absent=absent))).move_index
+        return after(apply(decode_entry({"settled": {"account": "A", "name": "S", "order": order}}))).seats
+
+    for entry in (*map(node_entry, (1, 2, 3)), decode_entry({"nothing": {"store_format": 12}})):
+        apply(entry)
+    apply(create_entry("S", peers=[1, 3], birth=[[1, 1], [3, 1]]))
+    assert move([1, 2], []) == (Seat(1, 1),)
+    assert move([1, 2, 3], [3]) == (Seat(1, 1), Seat(3, 1, since=8))
+    assert move([1, 2], []) == (Seat(1, 1),)
+    assert move([1, 2, 3], [3]) == (Seat(1, 1), Seat(3, 1, since=12))
