@@ -86,7 +86,10 @@ class JetStreamService:
         self._configure_backups(options)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
         listen = partial(api.server.listen, resources.worker)
-        self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
+        self._subscriptions = ApiSubscriptions(
+            listen, accounts, core.meta.machine, router, nodes=core.nodes, meta_group=core.meta_group, log=log
+        )
+        self._subscriptions.configure(options, standalone=core.settings.standalone)
         operators = options.operators
         self._loading = AccountLoading(
             core.registry,
@@ -238,7 +241,7 @@ class JetStreamService:
         self._restrict_reads(restricted_accounts(options))
         self._configure_backups(options)
         self._node.reload(options.jetstream)
-        self._subscriptions.update()
+        self._subscriptions.configure(options, standalone=self._core.settings.standalone)
 
     def _change_accounts(self, options: Options, changed: tuple[AccountOptions, ...]) -> None:
         """Apply an update from the resolver. Streams are visited only if it can affect one."""
@@ -286,6 +289,8 @@ class JetStreamService:
                         self._loading.on_request(event)
                     elif self._resolver is None or not self._resolver.handle_event(event):
                         (self._node if tag >= REQUEST_TAG else self._monitoring).on_message(event)
+                    if tag == ANNOUNCEMENT_TAG:
+                        self._subscriptions.on_announcement()
                 except Exception as error:
                     report_internal_error(self._core.resources.log, "a JetStream subscription", error)
             case InterestChanged(watch, interested):
