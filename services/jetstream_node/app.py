@@ -21,8 +21,8 @@ from services.shared.process.control import (
     Finished,
     LameDuck,
     LookupAccount,
+    PrepareStop,
     Ready,
-    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -54,7 +54,7 @@ async def run_standby(channel: ControlChannel, options: Options, problem: str) -
                     ReloadOutcome()
                     | StreamsReady()
                     | ReloadRejections()
-                    | ReleaseSessions()
+                    | PrepareStop()
                     | LookupAccount()
                     | AccountLookupDone()
                 ):

@@ -58,6 +58,8 @@ TRANSFER_TIMEOUT_S: Final = 2.0
 """Time allowed for leadership transfers on shutdown."""
 DRAIN_TIMEOUT_S: Final = 0.2
 """Time allowed after those transfers for in-flight requests to finish."""
+FLUSH_TIMEOUT_S: Final = 0.5
+"""Time allowed for each step of a shutdown that waits for the routers."""
 CLOCK_CHECK_TIMEOUT_S: Final = 3.0
 CLOCK_POLL_S: Final = 0.02
 REMOVAL_TIMEOUT_S: Final = 10.0
@@ -316,11 +318,35 @@ class JetStreamNode:
         # This comes first, because the supervisor kills a role that takes too long for the rest.
         self._core.store.operate_nowait(EndSyncIntervals())
         await self.transfer_leadership()
+        await self._leave()
         await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
-        if not self._core.settings.standalone:
-            self._core.nodes.announce_shutdown()
         self._upkeep.check()
         self._core.meta.checkpoint()
+
+    async def _leave(self) -> None:
+        """Have the routers send nothing more, and wait for what is on its way. A stopped worker would answer none of it."""
+        core = self._core
+        # The node that gets a request in this one's place must already know why.
+        core.nodes.update_local(is_leaving=True)
+        if not core.settings.standalone:
+            core.nodes.broadcast()
+        await self.flush_router()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await core.reconciler.withdraw_interest()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await core.claims.suspend_all()
+            await self.flush_router()
+
+    async def flush_router(self) -> None:
+        """Wait until the router has processed this role's output, and so have the other nodes if they follow claims."""
+        core = self._core
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await core.interest.flush(next(iter(core.registry.accounts)))
+            # The first confirmation may overtake output that the engine has not taken from the worker yet.
+            if core.claims.is_enabled:
+                await core.claims.flush_output(META)
+            else:
+                await core.interest.flush(next(iter(core.registry.accounts)))
 
     def _on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()

@@ -39,8 +39,8 @@ from services.shared.process.control import (
     Finished,
     LameDuck,
     LookupAccount,
+    PrepareStop,
     Ready,
-    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -127,8 +127,26 @@ class JetStreamService:
                     )
                     self._scope.cancel()
         self._core.resources.worker.stop()
+        if self._core.nodes.local.is_leaving:
+            await self._flush_last_output()
         self._core.resources.engine.stop()
         return self._exit.code
+
+    async def _flush_last_output(self) -> None:
+        """Wait until the router has what the worker has sent while it stopped, such as the ends of pull requests."""
+        engine = self._core.resources.engine
+
+        async def take_confirmations() -> None:
+            while True:
+                await trio.lowlevel.wait_readable(engine.events_fd)
+                for event in engine.events(at_most=EVENTS_MAX):
+                    if isinstance(event, InterestChanged):
+                        self._core.interest.on_interest(event.watch, event.interested)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(take_confirmations)
+            await self._node.flush_router()
+            nursery.cancel_scope.cancel()
 
     def _count_long_step(self, count: StepCount) -> None:
         self._core.publisher.broadcast(LONG_STEPS, count.encode(JETSTREAM_ROLE))
@@ -218,7 +236,7 @@ class JetStreamService:
             case ReloadOutcome():
                 if self._resolver is not None:
                     self._resolver.on_reload_result(command)
-            case StreamsReady() | ReloadRejections() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
+            case StreamsReady() | ReloadRejections() | PrepareStop() | LookupAccount() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

@@ -136,7 +136,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     )
 
     def on_leader_change(group: int) -> None:
-        reads.revoke(group)
+        reads.on_leader_change(group)
         claims.on_leader_change(group)
         transfers.on_leader_change(group)
 

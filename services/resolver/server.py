@@ -28,8 +28,8 @@ from services.shared.process.control import (
     Finished,
     LameDuck,
     LookupAccount,
+    PrepareStop,
     Ready,
-    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -220,7 +220,7 @@ class Resolver:
                 self._activator.on_outcome(command)
             case LookupAccount():
                 self._nursery.start_soon(self._look_up, command.account)
-            case StreamsReady() | ReloadRejections() | ReleaseSessions() | AccountLookupDone():
+            case StreamsReady() | ReloadRejections() | PrepareStop() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

@@ -16,7 +16,7 @@ from services.router.engine_events import EventDispatcher
 from services.router.leafnodes.launcher import LeafnodeLauncher
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
-from services.router.lifecycle.shutdown import close_clients, evict_clients
+from services.router.lifecycle.shutdown import close_clients, evict_clients, flush_servers
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
 from services.router.ocsp.service import OcspService
@@ -33,8 +33,8 @@ from services.shared.process.control import (
     Finished,
     LameDuck,
     LookupAccount,
+    PrepareStop,
     Ready,
-    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -266,8 +266,8 @@ class Router:
                 await self._stop(command.grace_ns)
             case LameDuck():
                 self._enter_lame_duck()
-            case ReleaseSessions():
-                await self._release_sessions(command.timeout_ns)
+            case PrepareStop():
+                await self._prepare_stop(command.timeout_ns)
             case Reload():
                 if command.changes is None or self._cluster.pins_any(command.changes.names):
                     self.reload(command.options, loaded_ns=command.loaded_at_ns)
@@ -349,9 +349,13 @@ class Router:
         await self._cluster.wait_gateways_moved()
         self._send(Finished())
 
-    async def _release_sessions(self, timeout_ns: int) -> None:
+    async def _prepare_stop(self, timeout_ns: int) -> None:
+        self._listeners.close()
+        self._leafnodes.close_listener()
+        self._cluster.close_listeners()
+        await self._listeners.wait_closed()
+        self._core.engine.track_requests()
         if self._mqtt is not None:
-            self._listeners.close()
             self._mqtt.close_connections()
             await self._mqtt.wait_until_released(timeout_s=timeout_ns / 1e9)
         self._send(Finished())
@@ -359,9 +363,12 @@ class Router:
     async def _stop(self, grace_ns: int) -> None:
         self._dispatcher.dispatch_pending()
         self._system.events.shutdown()
+        await self._roles.receive_from_first_router()
         await close_clients(self._core.engine, grace_ns=grace_ns)
+        await self._roles.wait_for_further_routers()
         while self._dispatcher.dispatch_pending():
             pass  # drain all events so that every close is logged
+        await flush_servers(self._core.engine)
         self._nursery.cancel_scope.cancel()
 
     # Callbacks from the components.

@@ -23,8 +23,8 @@ from services.shared.process.control import (
     LinesDropped,
     LogLine,
     LookupAccount,
+    PrepareStop,
     Ready,
-    ReleaseSessions,
     ReloadAck,
     ReloadOutcome,
     RequestReload,
@@ -32,13 +32,21 @@ from services.shared.process.control import (
     StreamsReady,
     ToSupervisor,
 )
-from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from services.shared.process.role_plan import (
+    CLUSTER_LISTENER,
+    GATEWAY_LISTENER,
+    LEAF_LISTENER,
+    MQTT_LISTENER,
+    NATS_LISTENER,
+    WEBSOCKET_LISTENER,
+    Identity,
+)
 from services.shared.process.signal_pipe import SignalPipe
 from services.shared.telemetry.log import Origin
 from services.supervisor.lifecycle.network_watch import NetworkWatch
 from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX, RestartSchedule
 from services.supervisor.lifecycle.role_process import RoleProcess, describe_exit, fork
-from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
+from services.supervisor.lifecycle.shutdown import CLOSE_TIMEOUT_NS, RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
 from services.supervisor.log.banner import ready_lines
 from services.supervisor.log.writer import LogWriter
@@ -54,7 +62,8 @@ CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
 QUIT_DUMP_SECONDS: Final = 0.5
 EXIT_FAILED: Final = 1
 EXIT_QUIT: Final = 2
-_CLIENT_LISTENERS: Final = (NATS_LISTENER, WEBSOCKET_LISTENER, MQTT_LISTENER)
+_CLIENT_LISTENERS: Final = (NATS_LISTENER, WEBSOCKET_LISTENER, MQTT_LISTENER, LEAF_LISTENER)
+_PEER_LISTENERS: Final = (CLUSTER_LISTENER, GATEWAY_LISTENER)
 
 
 class SupervisorLoop:
@@ -246,15 +255,18 @@ class SupervisorLoop:
     def _begin_shutdown(self) -> None:
         if self._shutdown is not None:
             return
+        self._node.close_listeners(_PEER_LISTENERS + (() if self._phase is Phase.LAME_DUCK else _CLIENT_LISTENERS))
         self._enter_phase(Phase.STOPPING)
         self._restarts.cancel_all()
         self._log.write("INF", "Initiating Shutdown...")
-        has_mqtt = self._reloads.options.mqtt is not None
-        routers = [each for each in self._running.values() if has_mqtt and each.spec.number and each.ready_since_ns]
+        timeout_ns = CLOSE_TIMEOUT_NS if self._reloads.options.mqtt is None else RELEASE_TIMEOUT_NS
+        routers = [each for each in self._running.values() if each.spec.number]
         for router in routers:
-            router.send(ReleaseSessions(timeout_ns=RELEASE_TIMEOUT_NS))
+            router.send(PrepareStop(timeout_ns=timeout_ns))
         self._shutdown = Shutdown(
-            self._specs, releasing=[router.spec.name for router in routers], now_ns=self._phase_since_ns
+            self._specs,
+            releasing=[router.spec.name for router in routers if router.ready_since_ns],
+            release_deadline_ns=self._phase_since_ns + timeout_ns,
         )
 
     def _step_shutdown(self, shutdown: Shutdown, now_ns: int) -> None:

@@ -131,20 +131,25 @@ def list_replicas(context: ClusterContext, status: RaftStatus) -> list[PeerInfo]
     followers = {other.node: other for other in status.followers}
     node_ids = {*status.voters, *followers} - {status.leader}
     infos = [
-        _build_replica_info(context.name_of(node_id), followers.get(node_id), is_voter=node_id in status.voters)
+        _build_replica_info(
+            context.name_of(node_id),
+            followers.get(node_id),
+            is_voter=node_id in status.voters,
+            is_online=context.is_online(node_id),
+        )
         for node_id in node_ids
     ]
     return sorted(infos, key=lambda info: info.name)
 
 
-def _build_replica_info(name: str, progress: FollowerStatus | None, *, is_voter: bool) -> PeerInfo:
+def _build_replica_info(name: str, progress: FollowerStatus | None, *, is_voter: bool, is_online: bool) -> PeerInfo:
     """Describe one peer. Only the leader knows its `progress`. A non-voter is reported as pending."""
     if progress is None:
-        return PeerInfo(name=name, current=False, active=0, peer=peer_id(name))
+        return PeerInfo(name=name, current=False, offline=not is_online, active=0, peer=peer_id(name))
     return PeerInfo(
         name=name,
         current=progress.current,
-        offline=not progress.alive,
+        offline=not (is_online and progress.alive),
         active=progress.inactive_ns,
         lag=0 if progress.current else progress.lag,
         peer=peer_id(name),

@@ -77,12 +77,9 @@ class Membership:
 
     def broadcast(self) -> None:
         """Send this node's announcement."""
-        self._send(self.local)
-
-    def _send(self, announcement: Announcement) -> None:
-        data = announcement.encode()
+        data = self.local.encode()
         self._publisher.broadcast(HELLO, data)
-        if announcement.has_gateway:
+        if self.local.has_gateway:
             self._publisher.broadcast(self._publisher.subjects.domain_hello, data)
 
     async def wait_changed(self, *, deadline: float) -> None:
@@ -153,10 +150,6 @@ class Membership:
         """Request an immediate announcement, with a new server ID if one is given."""
         self._roster.local = replace(self.local, server_id=server_id or self.local.server_id)
         self._changed.set()
-
-    def announce_shutdown(self) -> None:
-        """Announce the shutdown, so that peers need not wait for a timeout."""
-        self._send(replace(self.local, is_leaving=True))
 
     def is_online(self, node_id: int) -> bool:
         """Return whether a node is currently reachable."""

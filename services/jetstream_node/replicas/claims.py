@@ -53,6 +53,7 @@ class Claims:
         self._suspended: set[int] = set()
         self._claims: dict[int, set[Subscription]] = {}
         self._silent: set[Subscription] = set()
+        self._stopped: set[int] = set()
 
     def offer(self, group: int) -> None:
         """Claim a group whose subscriptions are complete."""
@@ -131,6 +132,14 @@ class Claims:
             )
         return True
 
+    async def suspend_all(self) -> None:
+        """Suspend every claimed group. The routers confirm in order, so only the last one needs a confirmation."""
+        groups = list(self._claims)
+        for group in groups[:-1]:
+            self.suspend_nowait(group)
+        if groups:
+            await self.suspend(groups[-1])
+
     async def flush_output(self, group: int) -> None:
         """Wait until no message that the group's next leader republishes can overtake one of this node."""
         await self._interest.wait_confirmed(lambda watch: self._worker.flush_output(self._key(group), watch))
@@ -160,6 +169,7 @@ class Claims:
         if self._system is None:
             return
         peers = self._nodes.peers().values()
+        self._end_waits_for({peer.node_id for peer in peers if peer.is_stopping and peer.is_leaving})
         silent = {
             Subscription(self._system, silent_node(peer.node_id), CLAIM_TAG)
             for peer in peers
@@ -169,6 +179,14 @@ class Claims:
             self._worker.unsubscribe(list(self._silent - silent))
             self._worker.subscribe(list(silent - self._silent))
             self._silent = silent
+
+    def _end_waits_for(self, stopped: set[int]) -> None:
+        """Stop this node's router from waiting for the leaders of streams whose hosts have all been shut down."""
+        added, self._stopped = stopped - self._stopped, stopped
+        for group, assignment in self._machine.by_group.items() if added and len(stopped) > 1 else ():
+            hosts = assignment.hosts
+            if self.is_enabled and len(hosts) > 1 and stopped.issuperset(hosts) and not added.isdisjoint(hosts):
+                self._worker.end_claims(self._key(group))
 
     def _check_enabled(self) -> None:
         if self._may_claim() == self.is_enabled:

@@ -75,6 +75,11 @@ class DirectGetSubscriptions:
         if reader is not None and reader.subscriptions:
             self._store.unsubscribe(list(reader.subscriptions))
 
+    def drain(self, group: int) -> None:
+        """Withdraw a replica's interest, but go on answering the requests that are on their way."""
+        if (reader := self._readers.get(group)) is not None and reader.subscriptions:
+            self._store.withdraw_interest(list(reader.subscriptions))
+
     def retire(self, group: int, nursery: trio.Nursery, *, is_leaving: bool) -> None:
         """Like `withdraw`, but lose no request. A replica that `is_leaving` its group forwards them to the leader."""
         if (reader := self._readers.get(group)) is None:

@@ -162,6 +162,20 @@ class StreamLifecycle:
         """
         self._store.withdraw_interest(self._publish_subscriptions(group))
 
+    async def withdraw_interest(self, group: int) -> None:
+        """Like `drain`, and also for the pull requests and acks of the stream's consumers."""
+        if group not in self._served or group in self._staged:
+            return
+        account, stream, _ = self._served[group]
+
+        def withdraw(consumers: Sequence[Consumer]) -> None:
+            for consumer in consumers:
+                self._store.withdraw_interest(self._consumer_subscriptions(account, stream, consumer))
+
+        self._hold_output()
+        self.drain(group)
+        await for_each_batch(list(stream.consumers.values()), withdraw)
+
     def resume(self, group: int) -> None:
         """Undo `drain` after a failed leadership transfer."""
         self._store.subscribe(self._publish_subscriptions(group))

@@ -169,6 +169,13 @@ class Reconciler:
         self._is_stopping = True
         await for_each_batch(list(self._replicas), update)
 
+    async def withdraw_interest(self) -> None:
+        """Let new messages for the streams that only this node hosts get "no responders", because it is about to stop."""
+        for group, assignment in list(self._machine.by_group.items()):
+            if assignment.hosts == (self._leaders.local_id,):
+                self._direct_gets.drain(group)
+                await self._lifecycle.withdraw_interest(group)
+
     async def wait_reads_answered(self) -> None:
         """Wait for the direct gets that were on their way to this node at `stop_follower_reads`."""
         await self._direct_gets.wait_retired()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
@@ -217,6 +216,12 @@ class ClusterService:
             if self._gateways is not None:
                 self._gateways.enter_lame_duck()
 
+    def close_listeners(self) -> None:
+        """Refuse new routes and gateways."""
+        for service in (self._routes, self._gateways):
+            if service is not None:
+                service.accepting.cancel()
+
     async def wait_gateways_moved(self) -> None:
         """Wait a limited time until the remote clusters have connected to another node."""
         if self._gateways is not None:
@@ -231,7 +236,7 @@ class ClusterService:
         )
 
     def _listener(self, name: str) -> socket.socket:
-        return socket.socket(fileno=os.dup(self._plan.sockets[name]))
+        return socket.socket(fileno=self._plan.sockets[name])
 
 
 def _error_reporting(options: Options) -> ErrorReporting:

@@ -43,6 +43,7 @@ class LeafnodeLauncher:
         self._on_started = on_started
         self._service: LeafnodeService | None = None
         self._config: LeafnodeConfig | None = None
+        self._listener_fd = plan.sockets.get(LEAF_LISTENER)
 
     def peers(self) -> Sequence[LeafPeer]:
         """Return the established leafnode connections."""
@@ -71,8 +72,8 @@ class LeafnodeLauncher:
 
         self._service = build_leafnode_service(self._plan, self._core, config, cluster=self._cluster)
         self._on_started(self._service)
-        if LEAF_LISTENER in self._plan.sockets:
-            listener = socket.socket(fileno=os.dup(self._plan.sockets[LEAF_LISTENER]))
+        if self._listener_fd is not None:
+            listener = socket.socket(fileno=os.dup(self._listener_fd))
             self._nursery.start_soon(self._service.accept, listener, name="leafnodes")
         self._nursery.start_soon(self._service.dial, name="hubs")
 
@@ -95,8 +96,17 @@ class LeafnodeLauncher:
             if renamed:
                 self._service.on_cluster_renamed()
 
+    def close_listener(self) -> None:
+        """Refuse new leafnode connections."""
+        if self._listener_fd is not None:
+            os.close(self._listener_fd)
+            self._listener_fd = None
+        if self._service is not None:
+            self._service.accepting.cancel()
+
     def enter_lame_duck(self) -> None:
         """Stop accepting leafnode connections, and ask the leafnodes to move."""
+        self.close_listener()
         if self._service is not None:
             self._service.enter_lame_duck()
 

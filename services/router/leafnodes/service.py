@@ -74,7 +74,7 @@ class LeafnodeService:
         self._remotes = config.remotes
         self._log = log
         self._local_urls = connect_handler.server.urls
-        self._accepting = trio.CancelScope()
+        self.accepting = trio.CancelScope()
         self._closed_events: dict[int, trio.Event] = {}
         self._solicited: dict[int, RemoteConnector] = {}
         self._nursery: trio.Nursery | None = None
@@ -89,8 +89,8 @@ class LeafnodeService:
         return bool(self._remotes.remotes)
 
     async def accept(self, listener: socket.socket) -> None:
-        """Accept connections until lame duck mode."""
-        with listener, self._accepting:
+        """Accept connections until `accepting` is cancelled."""
+        with listener, self.accepting:
             async with trio.open_nursery() as nursery:
 
                 def on_connection(connection: socket.socket, ip: str, port: int) -> None:
@@ -158,8 +158,7 @@ class LeafnodeService:
         await connector.run()
 
     def enter_lame_duck(self) -> None:
-        """Stop accepting leafnodes, and ask those that are connected to move to another node of the cluster."""
-        self._accepting.cancel()
+        """Ask the connected leafnodes to move to another node of the cluster."""
         server, cluster = self.connect_handler.server, self.connect_handler.cluster()
         for peer in self.registry if self._engine.routes() else ():
             if not peer.solicited:

@@ -1,8 +1,9 @@
-"""Close the clients when the router stops: all at once, or gradually in lame duck mode."""
+"""End the connections when the router stops. Clients are closed all at once, or gradually in lame duck mode."""
 
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -10,6 +11,7 @@ import trio
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info_updates import broadcast_info
 from services.shared.engine.native import ForwardingEngine
+from services.shared.engine.views import ConnectionView
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -25,17 +27,44 @@ PAUSE_MAX_NS: Final = 1_000_000_000
 WINDOW_MIN_NS: Final = 1_000_000_000
 LAST_ANSWERS_S: Final = 2.5
 """The engine closes a client within this time, even if its requests stay unanswered."""
+STEP_TIMEOUT_S: Final = 0.5
+"""How long a stop waits for the responses to clients, for the node's other routers, or for other servers."""
+
+
+async def wait_until(is_done: Callable[[], bool], *, timeout_s: float = STEP_TIMEOUT_S) -> None:
+    """Poll a condition for a limited time."""
+    pause_s = INITIAL_POLL_S
+    with trio.move_on_after(timeout_s):
+        while not is_done():
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, POLL_S)
 
 
 async def close_clients(engine: ForwardingEngine, *, grace_ns: int) -> None:
-    """Close every connection and wait for them to finish, within the grace period."""
-    for view in engine.connections():
-        engine.close(view.cid, CloseReason.SERVER_SHUTDOWN)
-    pause_s = INITIAL_POLL_S
-    with trio.move_on_after(min(grace_ns / 2e9, 1.0)):
-        while engine.totals().conns:
-            await trio.sleep(pause_s)
-            pause_s = min(2 * pause_s, POLL_S)
+    """Close every client once its tracked requests are answered, and wait for its output, within the grace period."""
+    for cid in engine.client_ids():
+        engine.close_when_answered(cid)
+    await _wait_for_no_clients(engine, timeout_s=STEP_TIMEOUT_S)
+    for cid in engine.client_ids():
+        engine.close(cid, CloseReason.SERVER_SHUTDOWN)
+    await _wait_for_no_clients(engine, timeout_s=min(grace_ns / 2e9, 1.0))
+
+
+async def flush_servers(engine: ForwardingEngine) -> None:
+    """Wait until the other servers have had their output, which the end of this process would discard.
+
+    The engine reports no PONG, so any input counts as one once the output is written.
+    """
+
+    def list_links() -> list[ConnectionView]:
+        return [*engine.routes(), *engine.gateways(), *engine.leafnodes()]
+
+    last_input_ns = {link.cid: link.last_in_ns for link in list_links()}
+    for cid in last_input_ns:
+        engine.send_to_peer(cid, b"PING\r\n")
+    await wait_until(
+        lambda: not any(link.pending_bytes or link.last_in_ns == last_input_ns.get(link.cid) for link in list_links())
+    )
 
 
 def eviction_pause_ns(*, clients: int, window_ns: int) -> int:
@@ -64,6 +93,4 @@ async def evict_clients(
 
 
 async def _wait_for_no_clients(engine: ForwardingEngine, *, timeout_s: float) -> None:
-    with trio.move_on_after(timeout_s):
-        while engine.totals().conns:
-            await trio.sleep(POLL_S)
+    await wait_until(lambda: not engine.totals().conns, timeout_s=timeout_s)

@@ -37,6 +37,7 @@ class ClientListeners:
 
     __slots__ = (
         "_accept_scopes",
+        "_accepting",
         "_checks",
         "_connect_handler",
         "_engine",
@@ -67,6 +68,8 @@ class ClientListeners:
         self._log = log
         self._nursery = nursery
         self._accept_scopes: list[trio.CancelScope] = []
+        self._accepting: list[socket.socket] = []
+        """The sockets of the accept tasks, each of which closes its own."""
         self._engine_listeners: list[ListenerKind] = []
         self._handshakers: Handshakers | None = None
         """None until the listeners accept connections."""
@@ -95,6 +98,7 @@ class ClientListeners:
     def apply(self, handshakers: Handshakers) -> None:
         """Use the prepared handshakers for new connections."""
         self._stop_accepting()
+        self._accepting = [sock for sock in self._accepting if sock.fileno() >= 0]
         self._handshakers = handshakers
         self._setup.pinned_certs = {
             listener: handshaker.config.tls.pinned_certs
@@ -109,7 +113,8 @@ class ClientListeners:
             else:
                 scope = trio.CancelScope()
                 self._accept_scopes.append(scope)
-                self._nursery.start_soon(self._accept, os.dup(fd), handshaker, scope)
+                self._accepting.append(sock := socket.socket(fileno=os.dup(fd)))
+                self._nursery.start_soon(self._accept, sock, handshaker, scope)
         self._setup.on_listeners_changed(engine_accepts=bool(self._engine_listeners))
 
     def client_handshaker(self, options: Options) -> Handshaker | None:
@@ -135,6 +140,12 @@ class ClientListeners:
             os.close(fd)
         self._sockets.clear()
 
+    async def wait_closed(self) -> None:
+        """Wait after `close` until this process holds no listening socket of these."""
+        self._engine.totals()  # the engine answers a query after its earlier commands
+        while any(sock.fileno() >= 0 for sock in self._accepting):
+            await trio.lowlevel.checkpoint()
+
     def _stop_accepting(self) -> None:
         self._engine.close_listeners()
         self._engine_listeners.clear()
@@ -142,11 +153,11 @@ class ClientListeners:
             scope.cancel()
         self._accept_scopes.clear()
 
-    async def _accept(self, fd: int, handshaker: Handshaker, scope: trio.CancelScope) -> None:
+    async def _accept(self, sock: socket.socket, handshaker: Handshaker, scope: trio.CancelScope) -> None:
         def on_connection(connection: socket.socket, ip: str, port: int) -> None:
             self._nursery.start_soon(handshaker.handle_connection, connection, ip, port)
 
-        with socket.socket(fileno=fd) as sock, scope:
+        with sock, scope:
             async with trio.open_nursery() as nursery:
                 tls = handshaker.config.tls
                 if tls is not None and tls.rate is not None:

@@ -190,6 +190,10 @@ class RoleLinks:
             self._dialed.pop(cid).set()
         return True
 
+    def find(self, role: str) -> int | None:
+        """Return the connection ID of the link to a role."""
+        return next((cid for cid, known in self._roles.items() if known == role), None)
+
     def is_role(self, cid: int) -> bool:
         """Return whether a link carries only a role's own requests, and no traffic from another router's clients."""
         return cid in self._roles and _kind_of(self._roles[cid]) == "link"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from services.router.lifecycle.shutdown import STEP_TIMEOUT_S, wait_until
 from services.router.role_links.links import RoleLinks
 from services.router.system.service import SystemService
 from services.shared.cluster.advertised import AdvertisedCluster
@@ -14,7 +15,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.control import ControlChannel
-from services.shared.process.role_plan import RolePlan
+from services.shared.process.role_plan import ROUTER_ROLE, RolePlan
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -135,6 +136,17 @@ class NodeRoles:
         """Notify the JetStream role of lame duck mode."""
         if self._jetstream is not None:
             self._jetstream.enter_lame_duck()
+
+    async def receive_from_first_router(self) -> None:
+        """On a further router, wait for what the first one has sent so far, such as JetStream's last responses."""
+        if self._siblings is not None and (link := self.links.find(f"{ROUTER_ROLE}-1")) is not None:
+            with trio.move_on_after(STEP_TIMEOUT_S):
+                await self._siblings.round_trip(link)
+
+    async def wait_for_further_routers(self) -> None:
+        """On the first router, wait until the others have exited. Their clients' responses and events pass through it."""
+        if (siblings := self._siblings) is not None and self._plan.router_number == 1:
+            await wait_until(lambda: not siblings.links(), timeout_s=2 * STEP_TIMEOUT_S)
 
     def on_reload(self, options: Options, *, file_read_ns: int | None) -> None:
         """Propagate reloaded options. `file_read_ns` is None if only accounts changed."""

@@ -53,8 +53,8 @@ class LameDuck(Struct, frozen=True, kw_only=True):
     """Supervisor to role: close the client listeners, drain clients, then send `Finished`."""
 
 
-class ReleaseSessions(Struct, frozen=True, kw_only=True):
-    """Supervisor to router: close the MQTT connections while JetStream still runs, then send `Finished`."""
+class PrepareStop(Struct, frozen=True, kw_only=True):
+    """Supervisor to router: close the listeners, end the MQTT sessions while JetStream still runs, then send `Finished`."""
 
     timeout_ns: int
 
@@ -165,7 +165,7 @@ class Failed(Struct, frozen=True, kw_only=True):
 
 
 class Finished(Struct, frozen=True, kw_only=True):
-    """Role to supervisor: lame duck mode has closed all clients, and the node may exit."""
+    """Role to supervisor: lame duck mode has closed all clients, or `PrepareStop` is done."""
 
 
 def _read_only(fields: dict[str, str]) -> MappingProxyType[str, str]:
@@ -184,7 +184,7 @@ ToRole = (
     Start
     | Stop
     | LameDuck
-    | ReleaseSessions
+    | PrepareStop
     | Reload
     | ChangeAccounts
     | ReloadOutcome

@@ -14,7 +14,7 @@ from services.shared.process.control import (
     ControlChannel,
     LameDuck,
     LookupAccount,
-    ReleaseSessions,
+    PrepareStop,
     Reload,
     ReloadOutcome,
     ReloadRejections,
@@ -26,7 +26,7 @@ from services.shared.process.control import (
 SupervisorCommand = (
     Stop
     | LameDuck
-    | ReleaseSessions
+    | PrepareStop
     | Reload
     | ReloadOutcome
     | StreamsReady

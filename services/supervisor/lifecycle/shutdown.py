@@ -1,7 +1,8 @@
 """The shutdown sequence of a node's roles.
 
-First the routers end their MQTT sessions, because storing a will needs JetStream. Then the roles are stopped in stages,
-and each stage exits before the next begins. A role that exceeds its grace period is killed.
+First all routers close their listeners, so that a closed client cannot return, and end their MQTT sessions, because
+storing a will needs JetStream. Then the roles are stopped in stages, and each stage exits before the next begins.
+A role that exceeds its grace period is killed.
 A forced shutdown kills all roles immediately.
 """
 
@@ -14,6 +15,8 @@ from msgspec import Struct
 
 from services.supervisor.node.roles import RoleSpec
 
+CLOSE_TIMEOUT_NS: Final = 1_000_000_000
+"""Time for the routers to close their listeners, on a node without MQTT."""
 RELEASE_TIMEOUT_NS: Final = 3_000_000_000
 """Time for the routers to end their MQTT sessions. The sessions that remain are treated like those of a crashed router."""
 
@@ -34,16 +37,18 @@ class Kill(Struct, frozen=True, kw_only=True):
 class Shutdown:
     """A shutdown in progress. Call `step` whenever a role exits or a deadline passes.
 
-    The stages begin once the roles in `releasing` have ended their MQTT sessions.
+    The stages begin once the roles in `releasing` have prepared for the stop, or at `release_deadline_ns`.
     """
 
-    def __init__(self, specs: Mapping[str, RoleSpec], *, releasing: Iterable[str] = (), now_ns: int = 0) -> None:
+    def __init__(
+        self, specs: Mapping[str, RoleSpec], *, releasing: Iterable[str] = (), release_deadline_ns: int = 0
+    ) -> None:
         self._specs = specs
         self._deadlines: dict[str, int] = {}
         self._killed: set[str] = set()
         self._forced = False
         self._releasing = set(releasing)
-        self._release_deadline_ns = now_ns + RELEASE_TIMEOUT_NS
+        self._release_deadline_ns = release_deadline_ns
 
     def on_released(self, role: str) -> None:
         self._releasing.discard(role)

@@ -77,7 +77,7 @@ class Node(Struct, frozen=True, kw_only=True):
         return {name: listeners[name].port for name in spec.listeners if name in listeners}
 
     def close_listeners(self, names: tuple[str, ...]) -> None:
-        """Close the supervisor's descriptors for these listeners. Call this only once."""
+        """Close the supervisor's descriptors for these listeners. Call this only once for each."""
         for listeners in (self.listeners, *self.extra_router_listeners.values()):
             for name in names:
                 listener = listeners.get(name)

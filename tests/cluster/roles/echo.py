@@ -8,7 +8,16 @@ import socket
 
 import trio
 
-from services.shared.process.control import ControlChannel, Finished, LameDuck, Ready, Reload, ReloadAck, Stop
+from services.shared.process.control import (
+    ControlChannel,
+    Finished,
+    LameDuck,
+    PrepareStop,
+    Ready,
+    Reload,
+    ReloadAck,
+    Stop,
+)
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
@@ -47,6 +56,8 @@ class _Echo:
             case Stop():
                 self.log.info(f"{self.plan.role} stops")
                 self.root_scope.cancel()
+            case PrepareStop():
+                self.channel.send(Finished())
             case LameDuck():
                 self.is_lame_duck = True
                 self.accept_scope.cancel()

@@ -20,7 +20,7 @@ from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
+from services.shared.engine.operations import META, ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
 
 _Fields: TypeAlias = dict[str, msgspec.Raw]
 
@@ -119,6 +119,8 @@ class EngineReads:
         stream = call.account.streams.get(call.args[0])
         if stream is None or (read == "stream_info" and call.event.payload not in (b"", b"{}")):
             return
+        if read != "message" and not all(map(self._nodes.is_online, stream.assignment.hosts)):
+            return  # the engine learns only later that a follower is offline
         grants = self._by_group.get(stream.group)
         if grants is None:
             grants = self._by_group[stream.group] = _StreamGrants(call.account, stream, stream.name)
@@ -194,6 +196,13 @@ class EngineReads:
                 origin = self._groups.get(_StreamKey(assignment.account, mirror.name))
                 if origin is not None:
                     self.revoke(origin)
+
+    def on_leader_change(self, group: int) -> None:
+        """Revoke a group's grants. `META` also stands for a node that has gone offline, which their replicas must show."""
+        self.revoke(group)
+        for each, grants in list(self._by_group.items()) if group == META else ():
+            if not all(map(self._nodes.is_online, grants.stream.assignment.hosts)):
+                self.revoke(each)
 
     def revoke_all(self) -> None:
         """Revoke every grant, and apply the current settings."""

@@ -152,6 +152,13 @@ class Siblings:
             )
         return [answer for answer in responses if answer]
 
+    async def round_trip(self, link: int) -> None:
+        """Wait for a reply of one sibling, which follows all that it has sent before."""
+        query = Query(id=next(self._ids))
+        with self._queries.expect(query.id) as replies:
+            self._engine.send_to_peer(link, info_line(query))
+            await replies.next()
+
     async def poll(self) -> None:
         """Refresh the counters periodically until cancelled."""
         while True:

@@ -119,6 +119,8 @@ class GatewayService:
         self.on_refused: Callable[[CloseReason, str], None] = lambda reason, detail: None
         self.on_change: Callable[[], None] = lambda: None
         """Called after a connection is established or closed."""
+        self.accepting = trio.CancelScope()
+        """Cancel this to close the listener."""
 
     async def run(self, listener: socket.socket) -> None:
         """Accept inbound gateways and dial the configured ones until cancelled."""
@@ -126,9 +128,11 @@ class GatewayService:
             self._nursery = nursery
             for name in self.clusters.names:
                 nursery.start_soon(self._maintain_outbound, name)
-            await accept_links(
-                listener, self._handle_inbound, kind="gateway", log=self._log, on_refused=self.on_refused
-            )
+            with listener, self.accepting:
+                await accept_links(
+                    listener, self._handle_inbound, kind="gateway", log=self._log, on_refused=self.on_refused
+                )
+            await trio.sleep_forever()
 
     def enter_lame_duck(self) -> None:
         """Ask the remote servers to connect to another node of this cluster."""

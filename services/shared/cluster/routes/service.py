@@ -84,13 +84,19 @@ class RouteService:
         self._pool_connector = PoolConnector(mesh)
         self.dialer = RouteDialer(mesh, settings, pool_connector=self._pool_connector, register=self._register, log=log)
         self._probed: set[int] = set()
+        self.accepting = trio.CancelScope()
+        """Cancel this to close the listener."""
 
     async def run(self, listener: socket.socket) -> None:
         """Accept inbound routes and dial the configured ones until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self.dialer.add_routes(nursery, dict.fromkeys(self._settings.options.routes))
-            await accept_links(listener, self._handle_inbound, kind="route", log=self._log, on_refused=self.on_refused)
+            with listener, self.accepting:
+                await accept_links(
+                    listener, self._handle_inbound, kind="route", log=self._log, on_refused=self.on_refused
+                )
+            await trio.sleep_forever()
 
     # Transport callbacks.
 

@@ -56,7 +56,7 @@ def test_no_actions_without_running_roles() -> None:
 def test_stages_wait_until_the_routers_have_ended_their_mqtt_sessions_or_time_out() -> None:
     specs = {"router": RoleSpec(name="router", module="m", comm="c", stop_grace_ns=100)}
     running, stop = frozenset(specs), [RequestStop(role="router", grace_ns=100)]
-    quick, slow = (Shutdown(specs, releasing=["router"]) for _ in range(2))
+    quick, slow = (Shutdown(specs, releasing=["router"], release_deadline_ns=RELEASE_TIMEOUT_NS) for _ in range(2))
     assert quick.step(running, now_ns=0) == slow.step(running, now_ns=0) == []
     quick.on_released("router")
     assert quick.step(running, now_ns=1) == stop

@@ -1,0 +1,88 @@
+"""A node that stops closes its listeners, answers requests and ends pulls before it closes any connection."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
+from tests.kit.ports import free_ports
+from tests.kit.raw_client import raw_client
+from tests.kit.servers import ServerKind, running_server
+
+OURS: Final = ServerKind.NATSFLEET
+PULLS: Final = 5000
+
+
+def is_refused(port: int) -> bool:
+    with socket.socket() as sock:
+        return sock.connect_ex(("127.0.0.1", port)) != 0
+
+
+async def test_all_listeners_close_before_jetstream_has_stopped(tmp_path: Path) -> None:
+    ports = websocket, leafnodes, routes, gateways = free_ports(4)
+    config = f"""
+        server_name: n1, fleet {{ routers: 2 }}, jetstream {{ store_dir: "{tmp_path}" }}
+        accounts {{ SYS {{}} }}, system_account: SYS
+        websocket {{ listen: "127.0.0.1:{websocket}", no_tls: true }}
+        leafnodes {{ listen: "127.0.0.1:{leafnodes}" }}
+        cluster {{ name: C, listen: "127.0.0.1:{routes}", routes: ["nats://127.0.0.1:{routes}"] }}
+        gateway {{ name: C, listen: "127.0.0.1:{gateways}" }}
+    """
+    async with running_server(OURS, config=config) as server, raw_client(server) as client:
+        await client.connect()
+        role = server.role_pid("jetstream_node")
+        os.kill(role, signal.SIGSTOP)
+        server.signal(signal.SIGTERM)
+        await eventually(lambda: all(map(is_refused, (server.client_port, *ports))), within_s=3, what="closed ports")
+        await client.ping_pong()
+        os.kill(role, signal.SIGCONT)
+        await client.expect_closed()
+
+
+async def test_lame_duck_mode_refuses_leafnodes() -> None:
+    (port,) = free_ports(1)
+    config = f'leafnodes {{ listen: "127.0.0.1:{port}" }}'
+    async with running_server(OURS, config=config) as server, raw_client(server) as client:
+        await client.connect()
+        server.signal(signal.SIGUSR2)
+        await eventually(lambda: is_refused(port), within_s=3, what="a closed port")
+
+
+@pytest.mark.parametrize("place", ["routers", "leafnode"])
+async def test_every_waiting_inbox_is_told_before_the_close(tmp_path: Path, place: str) -> None:
+    (port,) = free_ports(1)
+    config = f"""
+        fleet {{ routers: 2 }}, jetstream {{ store_dir: "{tmp_path}", domain: hub }}
+        leafnodes {{ listen: "127.0.0.1:{port}" }}
+    """
+    async with AsyncExitStack() as stack:
+        server = entry = await stack.enter_async_context(running_server(OURS, config=config))
+        js = await stack.enter_async_context(jetstream_client(server))
+        await js.create_stream("S")
+        await js.create_consumer("S", "C", max_waiting=4 * PULLS)
+        if place == "leafnode":
+            remote = f'leafnodes {{ remotes: [{{ url: "nats://127.0.0.1:{port}" }}] }}'
+            entry = await stack.enter_async_context(running_server(OURS, config=remote))
+        clients = [await stack.enter_async_context(jetstream_client(entry)) for _ in range(4)]
+        for number, each in enumerate(clients):
+            await eventually(lambda each=each: each.is_available(domain="hub"), what="the API")  # type: ignore[misc]
+            inbox = f"{'long' * 50}.{number}"
+            await each.client.subscribe(f"{inbox}.*", sid="pulls")
+            pull = f"PUB $JS.hub.API.CONSUMER.MSG.NEXT.S.C {inbox}.%d 0\r\n\r\n".encode()
+            await each.client.send(b"".join(pull % at for at in range(PULLS)))
+
+        async def all_wait() -> bool:
+            return bool((await js.api("CONSUMER.INFO.S.C"))["num_waiting"] == len(clients) * PULLS)
+
+        await eventually(all_wait, what="all pulls")
+        server.signal(signal.SIGTERM)
+        for each in clients:
+            assert {await each.next_status() for _ in range(PULLS)} == {"409 Server Shutdown"}
