@@ -14,6 +14,7 @@ from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
 from services.jetstream_node.cluster.meta_group import MetaGroupListener
 from services.jetstream_node.meta.entries import DeleteStream
+from services.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
 from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
@@ -59,7 +60,7 @@ TRANSFER_TIMEOUT_S: Final = 2.0
 DRAIN_TIMEOUT_S: Final = 0.2
 """Time allowed after those transfers for in-flight requests to finish."""
 FLUSH_TIMEOUT_S: Final = 0.5
-"""Time allowed for each step of a shutdown that waits for the routers."""
+"""Time allowed for each step of a shutdown that waits for the routers or the meta leader."""
 CLOCK_CHECK_TIMEOUT_S: Final = 3.0
 CLOCK_POLL_S: Final = 0.02
 REMOVAL_TIMEOUT_S: Final = 10.0
@@ -110,6 +111,15 @@ class JetStreamNode:
             core.info_builder.context,
         )
         resources = core.resources
+        self._recorder = ConsumerRecorder(
+            core.lifecycle,
+            core.registry,
+            core.meta.machine,
+            core.leaders,
+            core.rpc,
+            resources.log,
+            max_payload=core.settings.max_payload,
+        )
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
@@ -173,6 +183,7 @@ class JetStreamNode:
             )
         if not core.settings.standalone:
             nursery.start_soon(core.usage.run, name="usage")
+            nursery.start_soon(self._recorder.run, name="consumer records")
             nursery.start_soon(
                 self._leader_tasks.keep_reconciling, core.nodes, core.leaders, core.resources.log, name="placement"
             )
@@ -320,6 +331,8 @@ class JetStreamNode:
         await self.transfer_leadership()
         await self._leave()
         await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await self._recorder.record_changes()
         self._upkeep.check()
         self._core.meta.checkpoint()
 

@@ -11,6 +11,7 @@ from services.jetstream_node.api.handlers.backups import BackupHandlers
 from services.jetstream_node.api.handlers.cluster import ClusterHandlers
 from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
 from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
+from services.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
 from services.jetstream_node.api.handlers.rescue import RescueHandler
 from services.jetstream_node.api.handlers.staged_streams import StagedStreams
 from services.jetstream_node.api.handlers.stream_export import ExportHandler
@@ -159,6 +160,8 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         reads.on_assignment_change(change)
         usage.on_assignment_change(change)
         reconciler.on_assignment_change(change)
+        if change.after is not None:
+            lifecycle.mark_changed(change.after.group)
         meta_group.announce_first_stream()
 
     def can_checkpoint() -> bool:
@@ -319,6 +322,7 @@ def build_api(core: Core) -> Api:
         ImportHandler(store, core.lifecycle, core.meta.machine, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
+        OfflineConsumerHandlers(core.meta, settings),
     )
     dispatcher = ApiDispatcher(
         (each if settings.standalone and each.needs_cluster else each.bind(handlers) for each in ENDPOINTS),

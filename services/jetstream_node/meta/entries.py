@@ -19,6 +19,9 @@ LEGACY_NODE_ID: Final = 1
 Voter: TypeAlias = tuple[int, int]
 """A node ID and its storage epoch, as the meta log stores them. The epoch changes when the node loses its WAL."""
 
+ConsumerRecord: TypeAlias = dict[str, str]
+"""The creation times of consumers by their names. The time tells a consumer from a later one of the same name."""
+
 
 class NodeRecord(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """A member of the meta group. `cluster` needs format 2, and is empty in the group's home cluster."""
@@ -94,6 +97,22 @@ class DeleteStream(Struct, frozen=True, tag="delete"):
     name: str
 
 
+class RecordConsumers(Struct, frozen=True, tag="consumers"):
+    """Replace the record of a stream's consumers. It is empty if the stream has `too_many`. Needs format 12."""
+
+    group: int
+    consumers: ConsumerRecord = {}
+    too_many: bool = False
+
+
+class DeleteConsumer(Struct, frozen=True, tag="delete_consumer"):
+    """Have a stream's leader delete a consumer. Needs format 12."""
+
+    group: int
+    name: str
+    created: str
+
+
 class BeginPurge(Struct, frozen=True, tag="purge"):
     """Note that all streams which the account has now are to be deleted. Needs format 11."""
 
@@ -137,6 +156,8 @@ MetaEntry: TypeAlias = (
     | ActivateReplacement
     | RecordBackup
     | DeleteStream
+    | RecordConsumers
+    | DeleteConsumer
     | BeginPurge
     | CompletePurge
     | PutNode

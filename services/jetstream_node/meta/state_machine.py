@@ -14,7 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
 from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.entries import LEGACY_NODE_ID, MetaEntry, NodeRecord, Voter
+from services.jetstream_node.meta.entries import LEGACY_NODE_ID, ConsumerRecord, MetaEntry, NodeRecord, Voter
 from services.jetstream_node.meta.placement import NodeLoads
 from services.jetstream_node.schema.config import StreamConfig
 from services.shared.wire.go_json.decoding import from_json
@@ -59,6 +59,16 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """The group has started without an election. The key is absent before format 8."""
     final_config: OmitDefault[StreamConfig | None] = None
     """Set while the stream is staged under a temporary name, to replace the one that this configuration names."""
+    consumers: OmitDefault[ConsumerRecord] = {}
+    """What a leader has last reported, for the time when all hosts are offline."""
+    has_unrecorded_consumers: OmitDefault[bool] = False
+    """There are too many, so `consumers` is empty."""
+    deleted_consumers: OmitDefault[ConsumerRecord] = {}
+    """The consumers that were deleted meanwhile. Each stays here until a leader reports that it is gone."""
+
+    def has_deleted(self, consumer: str, created: str) -> bool:
+        """Return whether the leader must delete this consumer."""
+        return self.deleted_consumers.get(consumer) == created
 
     @property
     def hosts(self) -> tuple[int, ...]:
@@ -168,6 +178,8 @@ class MetaStateMachine:
                 self.backups |= dict.fromkeys(accounts, time_s)
             case entries.DeleteStream(account, name):
                 return AssignmentChange(before, None) if (before := self._delete(account, name)) else None
+            case entries.RecordConsumers() | entries.DeleteConsumer():
+                return self._change_consumers(entry)
             case entries.BeginPurge(account):
                 self.purges[account] = self.next_group
             case entries.CompletePurge(account, below):
@@ -209,6 +221,17 @@ class MetaStateMachine:
             hosts = tuple(host for host in before.hosts if host not in entry.abandoned)
             after = replace(after, peers=entry.peers, move_index=index, previous_hosts=hosts, origin=origin)
         return self._put(before, after)
+
+    def _change_consumers(self, entry: entries.RecordConsumers | entries.DeleteConsumer) -> AssignmentChange | None:
+        if (before := self.by_group.get(entry.group)) is None:
+            return None
+        deleted = before.deleted_consumers
+        if isinstance(entry, entries.DeleteConsumer):
+            return self._put(before, replace(before, deleted_consumers={**deleted, entry.name: entry.created}))
+        if not entry.too_many:
+            deleted = {name: created for name, created in deleted.items() if entry.consumers.get(name) == created}
+        after = replace(before, consumers=entry.consumers, has_unrecorded_consumers=entry.too_many)
+        return self._put(before, replace(after, deleted_consumers=deleted))
 
     def _delete(self, account: str, name: str) -> StreamAssignment | None:
         if (before := self.assignments.pop((account, name), None)) is not None:

@@ -61,6 +61,8 @@ class StreamLifecycle:
         self._served: dict[int, tuple[Account, Stream, set[Subscription]]] = {}
         self._indexes: dict[int, ConsumerIndex] = {}
         self._staged: set[int] = set()
+        self._loaded: set[int] = set()
+        self._changed: set[int] = set()
         self._source_links = source_links
         self.restricted_accounts: frozenset[str] = frozenset()
         """The accounts that restrict stream reads. Change them with `set_restricted_accounts`."""
@@ -105,7 +107,7 @@ class StreamLifecycle:
             self._subscribe(account, stream, stream_subscriptions)
         try:
             while page:
-                self._register_consumers(account, stream, page)
+                self._register_consumers(account, stream, await self._drop_deleted(account, stream, page))
                 if len(page) < PAGE_SIZE:
                     break
                 await self._wait_for_router(account.number)
@@ -113,6 +115,19 @@ class StreamLifecycle:
         except ApiError:
             await self.stop_serving(stream.group, deleted=False)
             raise
+        self._loaded.add(stream.group)
+        self.mark_changed(stream.group)
+
+    async def _drop_deleted(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> list[Consumer]:
+        """Delete those of the consumers that were deleted while the stream was offline, and return the others."""
+        kept = []
+        for consumer in consumers:
+            if stream.assignment.has_deleted(consumer.name, consumer.created):
+                await self._store.execute(stream.group, commands.DeleteConsumer(consumer.name))
+                self._advise(account.number, advisories.consumer_action(stream.name, consumer.name, "delete"))
+            else:
+                kept.append(consumer)
+        return kept
 
     async def _query_consumers(self, stream: Stream, *, after: str) -> list[Consumer]:
         page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=PAGE_SIZE))
@@ -189,7 +204,8 @@ class StreamLifecycle:
         """Stop serving a stream because leadership was lost or the stream was `deleted`."""
         account, stream, stream_subscriptions = self._served.pop(group)
         self._source_links.stop(group, deleted=deleted)
-        self._staged.discard(group)
+        for groups in (self._staged, self._loaded, self._changed):
+            groups.discard(group)
         consumers = list(stream.consumers.values())
         stream.consumers = {}
         del self._indexes[group]
@@ -225,6 +241,20 @@ class StreamLifecycle:
 
     # Consumers.
 
+    def has_loaded(self, group: int) -> bool:
+        """Return whether this node serves a stream and knows all its consumers."""
+        return group in self._loaded
+
+    def mark_changed(self, group: int) -> None:
+        """Note that a stream's consumers may differ from their record in the meta state."""
+        if group in self._loaded:
+            self._changed.add(group)
+
+    def take_changed(self) -> set[int]:
+        """Return the groups marked since the last call."""
+        changed, self._changed = self._changed, set()
+        return changed
+
     def consumer_index(self, stream: Stream) -> ConsumerIndex:
         """Return the index of `stream.consumers`. Both are empty unless the stream is served."""
         return self._indexes.get(stream.group) or ConsumerIndex()
@@ -253,6 +283,7 @@ class StreamLifecycle:
         if stream.group not in self._staged:
             self._store.subscribe(self._consumer_subscriptions(account, stream, consumer))
             self._watch(account, consumer)
+        self.mark_changed(stream.group)
         if before is None:
             self._advise(account.number, advisories.consumer_action(stream.name, name, "create"))
         return view
@@ -268,6 +299,7 @@ class StreamLifecycle:
         if consumer is not None:
             self._hold_output()
             self.consumer_index(stream).remove(name)
+            self.mark_changed(stream.group)
             self._unwatch(consumer)
             self._advise(account.number, advisories.consumer_action(stream.name, name, "delete"))
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, consumer))

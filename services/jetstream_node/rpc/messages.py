@@ -12,7 +12,7 @@ from msgspec import Raw, Struct, ValidationError, convert, field
 
 from services.jetstream_node.backup.aborted_restores import RestoreNotice
 from services.jetstream_node.backup.consumers import RestoreStep
-from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry
+from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry, RecordConsumers
 from services.jetstream_node.schema.config import StreamConsumerLimits
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
@@ -219,7 +219,7 @@ def _may_be_proposed_by_peer(entry: MetaEntry) -> bool:
     """Every node applies a committed entry unchecked, so a peer may send only those that need no validation."""
     if isinstance(entry, Barrier):
         return not entry.epoch and 0 <= entry.store_format <= STORE_FORMAT_MAX
-    return isinstance(entry, CompleteMove)
+    return isinstance(entry, CompleteMove | RecordConsumers)
 
 
 def decode_responses(responses: Iterable[bytes]) -> Iterator[RpcResponse]:

@@ -38,3 +38,5 @@ PURGES_FORMAT: Final = 11
 """The meta state has the purges of accounts that are in progress."""
 CLOCKS_FORMAT: Final = 12
 """A node whose release reads this format sends its clock to the others, even before the cluster is finalized."""
+CONSUMER_RECORDS_FORMAT: Final = 12
+"""The meta state has the names of consumers, and the deletions of those whose stream is offline."""

@@ -26,19 +26,21 @@ def is_refused(port: int) -> bool:
         return sock.connect_ex(("127.0.0.1", port)) != 0
 
 
-async def test_all_listeners_close_before_jetstream_has_stopped(tmp_path: Path) -> None:
+@pytest.mark.parametrize("routers", [1, 2])
+async def test_all_listeners_close_before_jetstream_has_stopped(tmp_path: Path, routers: int) -> None:
     ports = websocket, leafnodes, routes, gateways = free_ports(4)
     config = f"""
-        server_name: n1, fleet {{ routers: 2 }}, jetstream {{ store_dir: "{tmp_path}" }}
+        server_name: n1, fleet {{ routers: {routers} }}, jetstream {{ store_dir: "{tmp_path}" }}
         accounts {{ SYS {{}} }}, system_account: SYS
         websocket {{ listen: "127.0.0.1:{websocket}", no_tls: true }}
         leafnodes {{ listen: "127.0.0.1:{leafnodes}" }}
         cluster {{ name: C, listen: "127.0.0.1:{routes}", routes: ["nats://127.0.0.1:{routes}"] }}
-        gateway {{ name: C, listen: "127.0.0.1:{gateways}" }}
     """
+    if routers == 1:
+        config += f'gateway {{ name: C, listen: "127.0.0.1:{gateways}" }}'
     async with running_server(OURS, config=config) as server, raw_client(server) as client:
         await client.connect()
-        role = server.role_pid("jetstream_node")
+        role = server.role_pid("nf-jetstream")
         os.kill(role, signal.SIGSTOP)
         server.signal(signal.SIGTERM)
         await eventually(lambda: all(map(is_refused, (server.client_port, *ports))), within_s=3, what="closed ports")

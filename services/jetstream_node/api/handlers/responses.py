@@ -57,6 +57,8 @@ class ConsumerPage(Paging, frozen=True, kw_only=True):
     """A page of names or infos."""
 
     consumers: Sequence[str | ConsumerInfo]
+    missing: Sequence[str] | UnsetType = UNSET
+    """The names of the consumers of a stream that is offline."""
 
 
 class FoundMessage(Struct, frozen=True):

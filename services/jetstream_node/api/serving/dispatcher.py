@@ -53,6 +53,8 @@ class ApiCall(Struct):
     """The leader to which a change belongs. A request that every node gets has none."""
     receipt: int = 0
     """Unless this is 0, a router waits for it when the request is finished."""
+    received_at: float = 0.0
+    """The trio time of its admission."""
 
     @property
     def is_sole(self) -> bool:

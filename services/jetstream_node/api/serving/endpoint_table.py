@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from services.jetstream_node.api.handlers.backups import BackupHandlers
 from services.jetstream_node.api.handlers.cluster import ClusterHandlers
 from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
-from services.jetstream_node.api.handlers.request import Handler
+from services.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
+from services.jetstream_node.api.handlers.request import AsyncHandler, Handler
 from services.jetstream_node.api.handlers.rescue import RescueHandler
 from services.jetstream_node.api.handlers.responses import (
     ConsumerPage,
@@ -43,6 +44,7 @@ class Handlers(Struct, frozen=True):
     imports: ImportHandler
     exports: ExportHandler
     rescue: RescueHandler
+    offline: OfflineConsumerHandlers
 
 
 class ApiEndpoint(Struct, frozen=True, eq=False):
@@ -96,17 +98,21 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
     """There is no response if the stream or the consumer does not exist."""
     offline_error: ErrorCode = ErrorCode.STREAM_OFFLINE
     """The error if all hosts of the stream are offline."""
+    select_offline: Callable[[Handlers], AsyncHandler] | None = None
+    """The handler with which the meta leader answers in place of that error."""
     error_fields: Struct = Empty()
     """The fields that even an error response has."""
 
     # Set by `bind`.
     handler: Handler | None = None
     is_async: bool = False
+    when_offline: ApiEndpoint | None = None
 
     def bind(self, handlers: Handlers) -> ApiEndpoint:
         """Return the endpoint with its handler."""
         handler = self.select(handlers)
-        return replace(self, handler=handler, is_async=inspect.iscoroutinefunction(handler))
+        offline = self.select_offline and replace(self, handler=self.select_offline(handlers), is_async=True)
+        return replace(self, handler=handler, is_async=inspect.iscoroutinefunction(handler), when_offline=offline)
 
     @property
     def is_change(self) -> bool:
@@ -231,8 +237,16 @@ ENDPOINTS: Final = (
         body_names_consumer=True,
     ),
     _consumer_create("CONSUMER.DURABLE.CREATE.*.*", "consumer_create", lambda h: h.consumers.create_durable),
-    _consumer_page("CONSUMER.NAMES.*", "consumer_names", lambda h: h.consumers.names, backup_grant="restore"),
-    _consumer_page("CONSUMER.LIST.*", "consumer_list", lambda h: h.consumers.list),
+    _consumer_page(
+        "CONSUMER.NAMES.*",
+        "consumer_names",
+        lambda h: h.consumers.names,
+        backup_grant="restore",
+        select_offline=lambda h: h.offline.names,
+    ),
+    _consumer_page(
+        "CONSUMER.LIST.*", "consumer_list", lambda h: h.consumers.list, select_offline=lambda h: h.offline.list
+    ),
     _consumer(
         "CONSUMER.INFO.*.*",
         "consumer_info",
@@ -240,9 +254,15 @@ ENDPOINTS: Final = (
         is_info=True,
         engine_read="consumer_info",
         offline_error=ErrorCode.CONSUMER_OFFLINE,
+        select_offline=lambda h: h.offline.info,
     ),
     _consumer(
-        "CONSUMER.DELETE.*.*", "consumer_delete", lambda h: h.consumers.delete, backup_grant="restore", is_mutation=True
+        "CONSUMER.DELETE.*.*",
+        "consumer_delete",
+        lambda h: h.consumers.delete,
+        backup_grant="restore",
+        is_mutation=True,
+        select_offline=lambda h: h.offline.delete,
     ),
     _consumer(
         "CONSUMER.PAUSE.*.*",

@@ -45,6 +45,10 @@ class Route(Enum):
     """Ask `should_handle`."""
 
 
+class HostsOfflineError(ApiError):
+    """No host of the request's stream is online."""
+
+
 class _Lease(NamedTuple):
     term: int
     until_ns: int
@@ -165,6 +169,10 @@ class RequestRouter:
         self._lease = lease
         return True
 
+    async def leads_meta_group(self) -> bool:
+        """Return whether this node is the meta leader, and a quorum confirms that."""
+        return self._leaders.is_serving_leader(META) and await self.confirm_meta_leadership()
+
     def holds_meta_lease(self) -> bool:
         """Return whether this node may answer a read as the meta leader without confirming its leadership again."""
         if self._standalone:
@@ -192,15 +200,20 @@ class RequestRouter:
         hosts = stream.assignment.hosts
         if call.is_sole:
             if not any(map(self._nodes.is_online, hosts)):
-                await trio.sleep(OFFLINE_DELAY_S)
+                await _delay(call, OFFLINE_DELAY_S)
             if any(map(self._nodes.is_online, hosts)):
                 return False
         else:
             leader = await self._leaders.wait_for_leader(META, timeout_s=TIMEOUT_S)
             if leader != self._leaders.local_id or any(map(self._nodes.is_stable, hosts)):
                 return False
-            await trio.sleep(REJOIN_DELAY_S if any(map(self._nodes.is_online, hosts)) else OFFLINE_DELAY_S)
-        raise ApiError(call.endpoint.offline_error)
+            await _delay(call, REJOIN_DELAY_S if any(map(self._nodes.is_online, hosts)) else OFFLINE_DELAY_S)
+        raise HostsOfflineError(call.endpoint.offline_error)
+
+
+async def _delay(call: ApiCall, delay_s: float) -> None:
+    """Count from the request's arrival, because the changes of one stream would otherwise add up their delays."""
+    await trio.sleep_until(call.received_at + delay_s)
 
 
 def _find_stream(call: ApiCall) -> Stream | None:

@@ -15,12 +15,12 @@ from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandl
 from services.jetstream_node.api.serving.addressee import parse_routing
 from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
 from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher, Response, prepare_batch
-from services.jetstream_node.api.serving.endpoint_table import list_api_filters
+from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint, list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
 from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, StreamLocks
 from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.serving.responses import ResponseSender
-from services.jetstream_node.api.serving.routing import RequestRouter, Route
+from services.jetstream_node.api.serving.routing import HostsOfflineError, RequestRouter, Route
 from services.jetstream_node.api.serving.terms import TERM_ENDED, RequestTerms
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.replicas.claims import Claims
@@ -169,7 +169,7 @@ class ApiServer:
         if endpoint.is_account_info:
             self._reads.collect_counts()
         limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
-        call.group = self._router.group_of(call)
+        call.group, call.received_at = self._router.group_of(call), trio.current_time()
         self._in_flight[call.group] += 1
         if self._queue(call).offer(call, size_bytes=call.size_bytes, limit=limit):
             return
@@ -313,7 +313,12 @@ class ApiServer:
     async def _execute(self, call: ApiCall) -> Response | None:
         """Execute a request. Return None if this node should not respond."""
         while not self._is_for_deleted_stream(call):
-            is_handled_here, group = await self._router.should_handle(call), self._router.group_of(call)
+            try:
+                is_handled_here, group = await self._router.should_handle(call), self._router.group_of(call)
+            except HostsOfflineError:
+                if call.endpoint.when_offline is None or not await self._router.leads_meta_group():
+                    raise
+                return await self._answer_for_offline(call, call.endpoint.when_offline)
             if self._is_for_deleted_stream(call):
                 break
             if call.addressee is not None and not (is_handled_here and self._terms.is_current(call.addressee, group)):
@@ -331,6 +336,12 @@ class ApiServer:
             if not (may_retry and self._router.is_transferring(call)):
                 return response
         return await self._answer_for_deleted(call)
+
+    async def _answer_for_offline(self, call: ApiCall, endpoint: ApiEndpoint) -> Response | None:
+        """Answer from the meta state. A change must have been sent to this meta leader."""
+        if call.addressee is not None and not self._terms.is_current(call.addressee, META):
+            raise unavailable(TERM_ENDED)
+        return await self._dispatcher.execute(endpoint, call.to_request(time.time_ns()))
 
     def _is_for_deleted_stream(self, call: ApiCall) -> bool:
         return call.addressee is not None and call.addressee.group not in (META, self._router.group_of(call))

@@ -1,0 +1,71 @@
+"""Answers `CONSUMER.*` requests from the meta state, while all hosts of the stream are offline.
+
+The record may lack a consumer, so a name that is not in it gets the offline error, and not "consumer not found".
+"""
+
+from __future__ import annotations
+
+from typing import NoReturn
+
+from msgspec import UNSET
+from msgspec.structs import astuple
+
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Success, paginate
+from services.jetstream_node.consumers.records import is_recorded
+from services.jetstream_node.meta.entries import ConsumerRecord, DeleteConsumer
+from services.jetstream_node.schema.decoding import decode_optional, is_empty
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.streams.settings import NodeSettings
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class OfflineConsumerHandlers:
+    """Runs on the meta leader."""
+
+    def __init__(self, meta: MetaStore, settings: NodeSettings) -> None:
+        self._meta = meta
+        self._settings = settings
+
+    async def names(self, request: Request) -> ConsumerPage:
+        """Return a page of the recorded names."""
+        paging, names = paginate(sorted(self._record(request)), self._offset(request), limit=NAMES_PAGE)
+        return ConsumerPage(*astuple(paging), consumers=names)
+
+    async def list(self, request: Request) -> ConsumerPage:
+        """Return a page that has no infos, and names the consumers as missing."""
+        paging, names = paginate(sorted(self._record(request)), self._offset(request), limit=LIST_PAGE)
+        return ConsumerPage(*astuple(paging), consumers=[], missing=names or UNSET)
+
+    async def info(self, request: Request) -> NoReturn:
+        """Say that the consumer is offline, unless it has been deleted."""
+        self._check_not_deleted(request)
+        raise ApiError(ErrorCode.CONSUMER_OFFLINE)
+
+    async def delete(self, request: Request) -> Success:
+        """Note the deletion, which the stream's next leader executes."""
+        self._check_not_deleted(request)
+        name = request.args[1]
+        if (created := self._record(request).get(name)) is None:
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        if await self._meta.commit(DeleteConsumer(request.stream().group, name, created)) is None:
+            raise ApiError(ErrorCode.STREAM_NOT_FOUND)
+        return Success()
+
+    def _offset(self, request: Request) -> int:
+        return decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict).offset
+
+    def _record(self, request: Request) -> ConsumerRecord:
+        assignment = request.stream().assignment
+        if assignment.has_unrecorded_consumers or not is_recorded(self._meta.machine, assignment):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        return {name: at for name, at in assignment.consumers.items() if not assignment.has_deleted(name, at)}
+
+    def _check_not_deleted(self, request: Request) -> None:
+        if not is_empty(request.body):
+            raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
+        assignment, name = request.stream().assignment, request.args[1]
+        if assignment.has_deleted(name, assignment.consumers.get(name, "")):
+            raise ApiError(ErrorCode.CONSUMER_NOT_FOUND)

@@ -1,0 +1,34 @@
+"""Decides what the meta state holds about a stream's consumers, for the time when all its hosts are offline (ADR-0022)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from services.jetstream_node.meta.entries import ConsumerRecord
+from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from services.jetstream_node.streams.registry import Consumer
+from services.shared.wire.json_text import encode_json
+from services.shared.wire.stored_formats import CONSUMER_RECORDS_FORMAT
+
+RECORD_BYTES_MAX: Final = 64 * 1024
+"""Every node holds every record. This is enough for about a thousand consumers."""
+
+
+def is_recorded(machine: MetaStateMachine, assignment: StreamAssignment) -> bool:
+    """Return whether a stream needs a record, because the meta group can have a leader while all its hosts are down."""
+    return machine.store_format >= CONSUMER_RECORDS_FORMAT and 2 * len(assignment.hosts) < len(machine.nodes)
+
+
+def build_record(consumers: Iterable[Consumer], *, bytes_max: int) -> ConsumerRecord | None:
+    """Return the record of the consumers that do not expire by themselves, or None if it would be too large."""
+    record: ConsumerRecord = {}
+    size = 0
+    for consumer in consumers:
+        config = consumer.config
+        if not config.direct and (config.durable_name or not config.inactive_threshold):
+            record[consumer.name] = consumer.created
+            size += len(encode_json([consumer.name, consumer.created]))
+            if size > bytes_max:
+                return None
+    return record
