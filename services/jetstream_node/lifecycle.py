@@ -343,23 +343,21 @@ class JetStreamNode:
         core.nodes.update_local(is_leaving=True)
         if not core.settings.standalone:
             core.nodes.broadcast()
-        await self.flush_router()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await self._flush_routers()
         with trio.move_on_after(FLUSH_TIMEOUT_S):
             await core.reconciler.withdraw_interest()
         with trio.move_on_after(FLUSH_TIMEOUT_S):
             await core.claims.suspend_all()
-            await self.flush_router()
+            await self._flush_routers()
 
-    async def flush_router(self) -> None:
+    async def _flush_routers(self) -> None:
         """Wait until the router has processed this role's output, and so have the other nodes if they follow claims."""
         core = self._core
-        with trio.move_on_after(FLUSH_TIMEOUT_S):
+        if core.claims.is_enabled:
+            await core.claims.flush_output(META)
+        else:
             await core.interest.flush(next(iter(core.registry.accounts)))
-            # The first confirmation may overtake output that the engine has not taken from the worker yet.
-            if core.claims.is_enabled:
-                await core.claims.flush_output(META)
-            else:
-                await core.interest.flush(next(iter(core.registry.accounts)))
 
     def _on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()

@@ -62,6 +62,7 @@ RECOVERY_TIMEOUT_S: Final = 2.0
 """Time that a clustered node waits for its streams to recover before it continues startup."""
 JOIN_TIMEOUT_S: Final = 5.0
 """How long the role waits for routes to the other nodes before it reports that it is ready."""
+LAST_OUTPUT_TIMEOUT_S: Final = 1.0
 POLL_S: Final = 0.02
 
 
@@ -145,7 +146,10 @@ class JetStreamService:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(take_confirmations)
-            await self._node.flush_router()
+            with trio.move_on_after(LAST_OUTPUT_TIMEOUT_S):
+                # The first request may overtake output that the engine has not taken from the worker yet.
+                for _ in range(2):
+                    await self._core.interest.flush(next(iter(self._core.registry.accounts)))
             nursery.cancel_scope.cancel()
 
     def _count_long_step(self, count: StepCount) -> None:

@@ -28,7 +28,7 @@ WINDOW_MIN_NS: Final = 1_000_000_000
 LAST_ANSWERS_S: Final = 2.5
 """The engine closes a client within this time, even if its requests stay unanswered."""
 STEP_TIMEOUT_S: Final = 0.5
-"""How long a stop waits for the responses to clients, for the node's other routers, or for other servers."""
+"""How long a stop waits for the responses to clients, or for other servers."""
 
 
 async def wait_until(is_done: Callable[[], bool], *, timeout_s: float = STEP_TIMEOUT_S) -> None:
@@ -47,7 +47,10 @@ async def close_clients(engine: ForwardingEngine, *, grace_ns: int) -> None:
     await _wait_for_no_clients(engine, timeout_s=STEP_TIMEOUT_S)
     for cid in engine.client_ids():
         engine.close(cid, CloseReason.SERVER_SHUTDOWN)
-    await _wait_for_no_clients(engine, timeout_s=min(grace_ns / 2e9, 1.0))
+    # A client no longer counts once its close has begun, but its output does after the engine's next write.
+    await _wait_for_no_clients(engine, timeout_s=STEP_TIMEOUT_S)
+    await trio.sleep(INITIAL_POLL_S)
+    await wait_until(lambda: not engine.totals().backlog_bytes, timeout_s=min(grace_ns / 2e9, 1.0))
 
 
 async def flush_servers(engine: ForwardingEngine) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from services.router.lifecycle.shutdown import STEP_TIMEOUT_S, wait_until
+from services.router.lifecycle.shutdown import wait_until
 from services.router.role_links.links import RoleLinks
 from services.router.system.service import SystemService
 from services.shared.cluster.advertised import AdvertisedCluster
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from services.shared.accounts.jwt_relay import AccountRelay
     from services.shared.cluster.gateways.service import GatewayService
     from services.shared.cluster.routes.service import RouteService
+
+SIBLING_TIMEOUT_S: Final = 1.5
+"""How long a router that stops waits for the node's other routers."""
 
 
 class NodeRoles:
@@ -140,13 +143,13 @@ class NodeRoles:
     async def receive_from_first_router(self) -> None:
         """On a further router, wait for what the first one has sent so far, such as JetStream's last responses."""
         if self._siblings is not None and (link := self.links.find(f"{ROUTER_ROLE}-1")) is not None:
-            with trio.move_on_after(STEP_TIMEOUT_S):
+            with trio.move_on_after(SIBLING_TIMEOUT_S):
                 await self._siblings.round_trip(link)
 
     async def wait_for_further_routers(self) -> None:
         """On the first router, wait until the others have exited. Their clients' responses and events pass through it."""
         if (siblings := self._siblings) is not None and self._plan.router_number == 1:
-            await wait_until(lambda: not siblings.links(), timeout_s=2 * STEP_TIMEOUT_S)
+            await wait_until(lambda: not siblings.links(), timeout_s=SIBLING_TIMEOUT_S)
 
     def on_reload(self, options: Options, *, file_read_ns: int | None) -> None:
         """Propagate reloaded options. `file_read_ns` is None if only accounts changed."""

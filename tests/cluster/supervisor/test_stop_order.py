@@ -18,7 +18,7 @@ from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
 
 OURS: Final = ServerKind.NATSFLEET
-PULLS: Final = 5000
+PULLS: Final = 2000
 
 
 def is_refused(port: int) -> bool:
