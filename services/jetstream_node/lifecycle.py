@@ -350,6 +350,8 @@ class JetStreamNode:
         with trio.move_on_after(FLUSH_TIMEOUT_S):
             await core.claims.suspend_all()
             await self._flush_routers()
+            while core.resources.engine.pending_events():  # a confirmation overtakes the requests in the engine's queue
+                await trio.lowlevel.checkpoint()
 
     async def _flush_routers(self) -> None:
         """Wait until the router has processed this role's output, and so have the other nodes if they follow claims."""

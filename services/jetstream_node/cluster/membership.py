@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from functools import partial
 from typing import Final
 
 import trio
@@ -24,6 +25,8 @@ REJOIN_GRACE_NS: Final = 3_000_000_000
 """Time that a returning node needs to establish routes to all peers."""
 ABSENT_AFTER_NS: Final = 10_000_000_000
 """A node that has been silent for this long is probably not just restarting."""
+OVERTAKEN_NS: Final = 1_000_000_000
+"""For this long after the end of a peer's interest, an announcement of the same process may be an earlier one."""
 
 
 class Membership:
@@ -49,6 +52,8 @@ class Membership:
         self._changed = trio.Event()
         self._warned: set[str] = set()
         self._online_since_ns: dict[int, int] = {}
+        self._interested: set[int] = set()
+        self._interest_ended_ns: dict[int, int] = {}
         self._started_ns = time.monotonic_ns()
         self._stalled_at: dict[int, float] = {}
         self.conflict = ""
@@ -118,6 +123,12 @@ class Membership:
                 "has the same node ID as this node; check for a duplicate server name or a copied store directory",
             )
         before = self._roster.peers().get(announcement.node_id)
+        if (
+            before is not None
+            and before.incarnation == announcement.incarnation
+            and self._has_just_gone(before.node_id)
+        ):
+            announcement = replace(announcement, is_leaving=True)
         was_online = self.is_online(announcement.node_id)
         if before is not None and before.is_stalled:
             self._stalled_at[announcement.node_id] = trio.current_time()
@@ -138,8 +149,24 @@ class Membership:
             self._interest.watch(
                 self._publisher.system,
                 self._publisher.subjects.raft(node_id),
-                lambda interested: self.announce() if interested else self.mark_offline(node_id),
+                partial(self._on_interest, node_id),
             )
+
+    def _on_interest(self, node_id: int, is_interested: bool) -> None:
+        if is_interested:
+            self._interested.add(node_id)
+            self._interest_ended_ns.pop(node_id, None)
+            self.announce()
+            return
+        if node_id in self._interested:
+            self._interested.remove(node_id)
+            self._interest_ended_ns[node_id] = time.monotonic_ns()
+        self.mark_offline(node_id)
+
+    def _has_just_gone(self, node_id: int) -> bool:
+        """The engine reports the end of a peer's interest ahead of the announcements that it has queued."""
+        ended_ns = self._interest_ended_ns.get(node_id)
+        return ended_ns is not None and time.monotonic_ns() < ended_ns + OVERTAKEN_NS
 
     def mark_offline(self, node_id: int) -> None:
         """Mark a node as unreachable because its JetStream process exited or its route closed."""
@@ -159,6 +186,10 @@ class Membership:
         """Return whether a node is unreachable, and has been for some time."""
         silent_ns = time.monotonic_ns() - max(self._roster.last_seen_ns(node_id), self._started_ns)
         return silent_ns > ABSENT_AFTER_NS and not self.is_online(node_id)
+
+    def has_left_within(self, node_id: int, duration_ns: int) -> bool:
+        """Return whether a node is unreachable, although it has announced itself that recently."""
+        return not self.is_online(node_id) and time.monotonic_ns() < self._roster.last_seen_ns(node_id) + duration_ns
 
     def is_stable(self, node_id: int) -> bool:
         """Return whether a node has been online long enough to have routes to all peers."""

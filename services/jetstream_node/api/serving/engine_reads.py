@@ -30,6 +30,8 @@ _STREAM_FIELDS: Final = frozenset({*_STREAM_HEAD, "state", "domain", "cluster", 
 _CONSUMER_HEAD: Final = ("type", "stream_name", "name", "created", "config")
 _STREAM: Final = ""
 """In place of a consumer name: the stream's own info."""
+_SILENCE_NS: Final = 3_000_000_000
+"""This long after a node's last announcement, the engine too reports it as offline."""
 _EXPIRED_MAX: Final = 64
 """Grants of expired consumers are revoked once they outnumber the stream's consumers by this."""
 
@@ -119,8 +121,8 @@ class EngineReads:
         stream = call.account.streams.get(call.args[0])
         if stream is None or (read == "stream_info" and call.event.payload not in (b"", b"{}")):
             return
-        if read != "message" and not all(map(self._nodes.is_online, stream.assignment.hosts)):
-            return  # the engine learns only later that a follower is offline
+        if read != "message" and self._has_lost_host(stream):
+            return
         grants = self._by_group.get(stream.group)
         if grants is None:
             grants = self._by_group[stream.group] = _StreamGrants(call.account, stream, stream.name)
@@ -128,6 +130,10 @@ class EngineReads:
         name = call.endpoint.consumer_in(call.args)
         if not (grants.is_granted if read == "message" else name in grants.described):
             grants.pending.setdefault(name, call)
+
+    def _has_lost_host(self, stream: Stream) -> bool:
+        """Return whether a host has left, which the engine does not know yet."""
+        return any(self._nodes.has_left_within(host, _SILENCE_NS) for host in stream.assignment.hosts)
 
     def after_request(self, call: ApiCall, success: bytes | None) -> None:
         """Follow up on an executed request, before its response is sent. `success` is that response, unless it failed."""
@@ -201,7 +207,7 @@ class EngineReads:
         """Revoke a group's grants. `META` also stands for a node that has gone offline, which their replicas must show."""
         self.revoke(group)
         for each, grants in list(self._by_group.items()) if group == META else ():
-            if not all(map(self._nodes.is_online, grants.stream.assignment.hosts)):
+            if self._has_lost_host(grants.stream):
                 self.revoke(each)
 
     def revoke_all(self) -> None:
