@@ -14,6 +14,7 @@ from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
 from services.jetstream_node.cluster.meta_group import MetaGroupListener
 from services.jetstream_node.meta.entries import DeleteStream
+from services.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
 from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
@@ -58,6 +59,8 @@ TRANSFER_TIMEOUT_S: Final = 2.0
 """Time allowed for leadership transfers on shutdown."""
 DRAIN_TIMEOUT_S: Final = 0.2
 """Time allowed after those transfers for in-flight requests to finish."""
+FLUSH_TIMEOUT_S: Final = 0.5
+"""Time allowed for each step of a shutdown that waits for the routers or the meta leader."""
 CLOCK_CHECK_TIMEOUT_S: Final = 3.0
 CLOCK_POLL_S: Final = 0.02
 REMOVAL_TIMEOUT_S: Final = 10.0
@@ -108,6 +111,15 @@ class JetStreamNode:
             core.info_builder.context,
         )
         resources = core.resources
+        self._recorder = ConsumerRecorder(
+            core.lifecycle,
+            core.registry,
+            core.meta.machine,
+            core.leaders,
+            core.rpc,
+            resources.log,
+            max_payload=core.settings.max_payload,
+        )
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
@@ -171,6 +183,7 @@ class JetStreamNode:
             )
         if not core.settings.standalone:
             nursery.start_soon(core.usage.run, name="usage")
+            nursery.start_soon(self._recorder.run, name="consumer records")
             nursery.start_soon(
                 self._leader_tasks.keep_reconciling, core.nodes, core.leaders, core.resources.log, name="placement"
             )
@@ -316,11 +329,37 @@ class JetStreamNode:
         # This comes first, because the supervisor kills a role that takes too long for the rest.
         self._core.store.operate_nowait(EndSyncIntervals())
         await self.transfer_leadership()
+        await self._leave()
         await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
-        if not self._core.settings.standalone:
-            self._core.nodes.announce_shutdown()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await self._recorder.record_changes()
         self._upkeep.check()
         self._core.meta.checkpoint()
+
+    async def _leave(self) -> None:
+        """Have the routers send nothing more, and wait for what is on its way. A stopped worker would answer none of it."""
+        core = self._core
+        # The node that gets a request in this one's place must already know why.
+        core.nodes.update_local(is_leaving=True)
+        if not core.settings.standalone:
+            core.nodes.broadcast()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await self._flush_routers()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await core.reconciler.withdraw_interest()
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            await core.claims.suspend_all()
+            await self._flush_routers()
+            while core.resources.engine.pending_events():  # a confirmation overtakes the requests in the engine's queue
+                await trio.lowlevel.checkpoint()
+
+    async def _flush_routers(self) -> None:
+        """Wait until the router has processed this role's output, and so have the other nodes if they follow claims."""
+        core = self._core
+        if core.claims.is_enabled:
+            await core.claims.flush_output(META)
+        else:
+            await core.interest.flush(next(iter(core.registry.accounts)))
 
     def _on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()

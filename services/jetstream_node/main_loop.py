@@ -39,8 +39,8 @@ from services.shared.process.control import (
     Finished,
     LameDuck,
     LookupAccount,
+    PrepareStop,
     Ready,
-    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -62,6 +62,7 @@ RECOVERY_TIMEOUT_S: Final = 2.0
 """Time that a clustered node waits for its streams to recover before it continues startup."""
 JOIN_TIMEOUT_S: Final = 5.0
 """How long the role waits for routes to the other nodes before it reports that it is ready."""
+LAST_OUTPUT_TIMEOUT_S: Final = 1.0
 POLL_S: Final = 0.02
 
 
@@ -130,8 +131,29 @@ class JetStreamService:
                     )
                     self._scope.cancel()
         self._core.resources.worker.stop()
+        if self._core.nodes.local.is_leaving:
+            await self._flush_last_output()
         self._core.resources.engine.stop()
         return self._exit.code
+
+    async def _flush_last_output(self) -> None:
+        """Wait until the router has what the worker has sent while it stopped, such as the ends of pull requests."""
+        engine = self._core.resources.engine
+
+        async def take_confirmations() -> None:
+            while True:
+                await trio.lowlevel.wait_readable(engine.events_fd)
+                for event in engine.events(at_most=EVENTS_MAX):
+                    if isinstance(event, InterestChanged):
+                        self._core.interest.on_interest(event.watch, event.interested)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(take_confirmations)
+            with trio.move_on_after(LAST_OUTPUT_TIMEOUT_S):
+                # The first request may overtake output that the engine has not taken from the worker yet.
+                for _ in range(2):
+                    await self._core.interest.flush(next(iter(self._core.registry.accounts)))
+            nursery.cancel_scope.cancel()
 
     def _count_long_step(self, count: StepCount) -> None:
         self._core.publisher.broadcast(LONG_STEPS, count.encode(JETSTREAM_ROLE))
@@ -221,7 +243,7 @@ class JetStreamService:
             case ReloadOutcome():
                 if self._resolver is not None:
                     self._resolver.on_reload_result(command)
-            case StreamsReady() | ReloadRejections() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
+            case StreamsReady() | ReloadRejections() | PrepareStop() | LookupAccount() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

@@ -42,3 +42,5 @@ CLOCKS_FORMAT: Final = 12
 """A node whose release reads this format sends its clock to the others, even before the cluster is finalized."""
 SWAP_FORMAT: Final = 12
 """Publishes wait while a replacement is swapped in."""
+CONSUMER_RECORDS_FORMAT: Final = 12
+"""The meta state has the names of consumers, and the deletions of those whose stream is offline."""

@@ -21,7 +21,7 @@ from services.jetstream_node.schema.info import Alternate
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
+from services.shared.engine.operations import META, ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
 
 _Fields: TypeAlias = dict[str, msgspec.Raw]
 
@@ -32,6 +32,8 @@ _STREAM_FIELDS: Final = frozenset({*_STREAM_HEAD, "state", "domain", "cluster", 
 _CONSUMER_HEAD: Final = ("type", "stream_name", "name", "created", "config")
 _STREAM: Final = ""
 """In place of a consumer name: the stream's own info."""
+_SILENCE_NS: Final = 3_000_000_000
+"""This long after a node's last announcement, the engine too reports it as offline."""
 _EXPIRED_MAX: Final = 64
 """Grants of expired consumers are revoked once they outnumber the stream's consumers by this."""
 
@@ -123,6 +125,8 @@ class EngineReads:
         stream = call.account.streams.get(call.args[0])
         if stream is None or (read == "stream_info" and call.event.payload not in (b"", b"{}")):
             return
+        if read != "message" and self._has_lost_host(stream):
+            return
         grants = self._by_group.get(stream.group)
         if grants is None:
             grants = self._by_group[stream.group] = _StreamGrants(call.account, stream, stream.name)
@@ -130,6 +134,10 @@ class EngineReads:
         name = call.endpoint.consumer_in(call.args)
         if not (grants.is_granted if read == "message" else name in grants.described):
             grants.pending.setdefault(name, call)
+
+    def _has_lost_host(self, stream: Stream) -> bool:
+        """Return whether a host has left, which the engine does not know yet."""
+        return any(self._nodes.has_left_within(host, _SILENCE_NS) for host in stream.assignment.hosts)
 
     def after_request(self, call: ApiCall, success: bytes | None) -> None:
         """Follow up on an executed request, before its response is sent. `success` is that response, unless it failed."""
@@ -198,6 +206,13 @@ class EngineReads:
                 origin = self._groups.get(_StreamKey(assignment.account, mirror.name))
                 if origin is not None:
                     self.revoke(origin)
+
+    def on_leader_change(self, group: int) -> None:
+        """Revoke a group's grants. `META` also stands for a node that has gone offline, which their replicas must show."""
+        self.revoke(group)
+        for each, grants in list(self._by_group.items()) if group == META else ():
+            if self._has_lost_host(grants.stream):
+                self.revoke(each)
 
     def revoke_all(self) -> None:
         """Revoke every grant, and apply the current settings."""
