@@ -116,7 +116,7 @@ class JetStreamNode:
             core.registry,
             core.meta.machine,
             core.leaders,
-            core.rpc,
+            core.rpc.commit,
             resources.log,
             max_payload=core.settings.max_payload,
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
@@ -9,7 +10,6 @@ from services.jetstream_node.consumers.records import RECORD_BYTES_MAX, build_re
 from services.jetstream_node.meta.entries import RecordConsumers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Registry
 from services.shared.engine.operations import META
@@ -29,7 +29,7 @@ class ConsumerRecorder:
         registry: Registry,
         machine: MetaStateMachine,
         leaders: LeaderTracker,
-        rpc: PeerRpc,
+        commit: Callable[[RecordConsumers], Awaitable[None]],
         log: Logger,
         *,
         max_payload: int,
@@ -38,7 +38,7 @@ class ConsumerRecorder:
         self._registry = registry
         self._machine = machine
         self._leaders = leaders
-        self._rpc = rpc
+        self._commit = commit
         self._log = log
         self._bytes_max = min(RECORD_BYTES_MAX, max_payload // 2)
         self._format = self._node_count = 0
@@ -79,4 +79,4 @@ class ConsumerRecorder:
         if self._lifecycle.has_loaded(group) and is_recorded(self._machine, stream.assignment):
             record = build_record(stream.consumers.values(), bytes_max=self._bytes_max)
             if record != (None if stream.assignment.has_unrecorded_consumers else stream.assignment.consumers):
-                await self._rpc.commit(RecordConsumers(group, record or {}, too_many=record is None))
+                await self._commit(RecordConsumers(group, record or {}, too_many=record is None))
