@@ -19,7 +19,7 @@ from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
 
-pytest_plugins = ["tests.kit.internal_errors"]
+pytest_plugins = ["tests.kit.internal_errors", "tests.kit.timings"]
 
 # Every run generates the same examples, and a busy machine fails none of them. Loading the profile here, and not in a hook,
 # lets `--hypothesis-profile` replace it.
