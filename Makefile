@@ -19,7 +19,7 @@ RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: FORCE server up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE server up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -39,6 +39,7 @@ check-lint-prerequisites: check-prerequisites
 	@cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 || { echo "the tests need rustfmt and clippy: rustup component add rustfmt clippy, or on Debian/Ubuntu: apt-get install rustfmt rust-clippy"; exit 1; }
 
 $(VENV)/.builder: requirements.lock | check-prerequisites
+	@echo "Installing the build tools into $(VENV)."
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c requirements.lock maturin
 	@touch $@
@@ -54,6 +55,7 @@ $(VENV)/.deps: $(VENV)/.runtime
 	@touch $@
 
 $(VENV)/.native: $(VENV)/.builder $(RUST_SOURCES) pyproject.toml $(if $(filter $(PROFILE),$(shell cat $(VENV)/.native 2>/dev/null)),,FORCE)
+	@echo "Compiling the Rust engine. The first build takes about 4 to 11 minutes on two cores."
 	. $(BIN)/activate && maturin develop --profile $(PROFILE) --skip-install $$(test -t 2 || echo --quiet)
 	@echo $(PROFILE) >$@
 
@@ -166,6 +168,9 @@ fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node 
 
 lint: check-lint-prerequisites build ## Check formatting, lints, import contracts and repository rules
 	.ci/stages lint clippy
+
+nats: ## Build only the nats CLI, into .tools/bin. Needs Go
+	tests/interop/install nats
 
 tools: $(VENV)/.deps ## Install the pinned third-party tools that the tests use
 	tests/interop/install
