@@ -57,7 +57,10 @@ impl StreamWorker {
         }
         // A snapshot has plain blocks.
         let installed = self.snapshots.finish_stored(&mut self.raft, &mut self.replicas);
-        installed.into_iter().for_each(|group| self.checkpoints.on_changed(group));
+        for group in installed {
+            self.checkpoints.on_changed(group);
+            self.raft.role(group).into_iter().for_each(|role| self.report_term(group, role));
+        }
         self.advance_conversions();
         self.proposer.propose_all(&mut self.raft, &mut self.replicas);
         self.run_maintenance();

@@ -20,6 +20,8 @@ pub(crate) enum NoteKind {
     Inbox = 2,
     /// The body is the pin.
     Pin = 3,
+    /// A follower that has just opened the stream asks for all notes.
+    Repeat = 4,
 }
 
 /// One note. It may get lost.
@@ -60,7 +62,7 @@ impl<'a> Note<'a> {
     fn read(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
         let (group, term) = (rest.u32()?, rest.u64()?);
-        let kinds = [NoteKind::ForgetAll, NoteKind::Forget, NoteKind::Inbox, NoteKind::Pin];
+        let kinds = [NoteKind::ForgetAll, NoteKind::Forget, NoteKind::Inbox, NoteKind::Pin, NoteKind::Repeat];
         let kind = *kinds.get(usize::from(rest.u8()?))?;
         Some(Self { group, term, kind, consumer: rest.u32()?, body: rest.0 })
     }

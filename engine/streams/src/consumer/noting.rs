@@ -36,7 +36,7 @@ impl Consumer {
     }
 
     /// Schedules the next list.
-    fn on_requests_changed(&mut self, now_ns: i64) -> &mut Noted {
+    pub(super) fn on_requests_changed(&mut self, now_ns: i64) -> &mut Noted {
         let new = || Noted { recent: BTreeSet::new(), waiting: 0, pin: None, listed_ns: now_ns, due_ns: NEVER };
         let noted = self.leader.noted.get_or_insert_with(|| Box::new(new()));
         let delay_ns = LIST_DELAY_NS + LIST_DELAY_PER_INBOX_NS * self.leader.waiting.len() as i64;
@@ -94,7 +94,7 @@ impl Consumer {
         }
     }
 
-    /// Starts over, because the followers have dropped the notes.
+    /// Starts over, because a follower lacks the notes.
     pub(super) fn forget_notes(&mut self) {
         self.leader.noted = None;
         self.leader.waiting.list.iter_mut().for_each(|request| request.is_noted = false);

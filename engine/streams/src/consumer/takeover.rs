@@ -66,13 +66,18 @@ impl Succession {
 
 impl Consumers {
     /// Notes the term of a known leader. A follower passes on what it knows of the previous one's clients, because the
-    /// new leader may have restarted since.
+    /// new leader may have restarted since. It keeps that until the leader's lists replace it, in case of another crash.
     pub(crate) fn enter_term(&mut self, term: u64, is_own: bool, setup: &StreamSetup, out: &mut Effects) {
-        if std::mem::replace(&mut self.succession.term, term) == term || is_own {
+        let earlier = std::mem::replace(&mut self.succession.term, term);
+        if earlier == term || is_own {
             return;
         }
-        for (consumer, Clients { inboxes, pin }) in std::mem::take(&mut self.succession.clients) {
-            let note = Note { group: setup.group, term: 0, kind: NoteKind::Inbox, consumer, body: b"" };
+        let note = Note { group: setup.group, term: 0, kind: NoteKind::Repeat, consumer: NO_CONSUMER, body: b"" };
+        if earlier == 0 {
+            note.write(&mut out.notes);
+        }
+        for (&consumer, Clients { inboxes, pin }) in &self.succession.clients {
+            let note = Note { kind: NoteKind::Inbox, consumer, ..note };
             inboxes.iter().for_each(|body| Note { body, ..note }.write(&mut out.notes));
             pin.iter().for_each(|body| Note { kind: NoteKind::Pin, body, ..note }.write(&mut out.notes));
         }
@@ -91,8 +96,16 @@ impl Consumers {
             let note = Note { group: setup.group, term, kind: NoteKind::ForgetAll, consumer: NO_CONSUMER, body: b"" };
             return note.write(&mut out.notes);
         }
-        let with_clients = self.iter_after("").filter(|consumer| consumer.has_clients());
-        let numbers: Vec<u32> = with_clients.map(|consumer| consumer.number).collect();
+        self.repeat_notes();
+    }
+
+    fn repeat_notes(&mut self) {
+        let mut numbers = Vec::new();
+        for consumer in self.list.iter_unsaved_mut().filter(|consumer| consumer.has_clients()) {
+            consumer.forget_notes();
+            numbers.push(consumer.number);
+        }
+        numbers.sort_unstable();
         numbers.into_iter().for_each(|number| self.wake(number));
     }
 
@@ -104,7 +117,11 @@ impl Consumers {
                 NoteKind::Forget => _ = clients.remove(&note.consumer),
                 NoteKind::Inbox => _ = clients.entry(note.consumer).or_default().inboxes.insert(note.body.into()),
                 NoteKind::Pin => clients.entry(note.consumer).or_default().pin = Some(note.body.into()),
+                NoteKind::Repeat => {}
             }
+        }
+        if self.succession.is_noting && notes.iter().any(|note| note.kind == NoteKind::Repeat) {
+            self.repeat_notes();
         }
         self.act_on_notes(ctx);
     }
@@ -147,14 +164,20 @@ impl Consumers {
 
     /// Continues the pins, and has the router report the inboxes as soon as they have a subscriber.
     fn act_on_notes<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let Succession { takeover: Some(takeover), clients, .. } = &mut self.succession else { return };
-        let mut pinned = Vec::new();
-        for (&number, Clients { pin, .. }) in clients.iter_mut() {
-            let pin = pin.take().filter(|_| ctx.now_ns < takeover.since_ns + PIN_DELAY_MAX_NS);
-            if let Some((pin, consumer)) = pin.zip(self.list.get_mut(number)) {
+        let Succession { takeover: Some(takeover), clients, is_noting, .. } = &mut self.succession else { return };
+        let mut changed = Vec::new();
+        for (&number, Clients { pin, inboxes }) in clients.iter_mut() {
+            let Some(consumer) = self.list.get_mut(number) else { continue };
+            if let Some(pin) = pin.take().filter(|_| ctx.now_ns < takeover.since_ns + PIN_DELAY_MAX_NS) {
                 consumer.adopt_pin(&pin, ctx.clock, ctx.now_ns);
-                pinned.push(number);
             }
+            if *is_noting {
+                // The followers then drop these inboxes only when their clients have had time to pull again.
+                consumer.on_requests_changed(ctx.now_ns);
+                let untold = inboxes.iter().filter(|inbox| !takeover.told.contains(*inbox));
+                untold.for_each(|inbox| consumer.remember_puller(inbox, ctx.now_ns));
+            }
+            changed.push(number);
         }
         if takeover.has_subscribed {
             let inboxes = std::mem::take(clients).into_values().flat_map(|clients| clients.inboxes);
@@ -162,7 +185,7 @@ impl Consumers {
                 ctx.out.probe_interest(inherited_watch(ctx.setup), &inbox, true);
             }
         }
-        pinned.into_iter().for_each(|number| self.wake(number));
+        changed.into_iter().for_each(|number| self.wake(number));
     }
 }
 

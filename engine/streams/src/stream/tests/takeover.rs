@@ -103,7 +103,29 @@ fn successor_tells_each_waiting_inbox_once() {
     other.stream.enter_term(2, false, &mut other.out);
     successor.receive_notes_of(&other);
     assert_eq!(successor.statuses(), NONE);
-    assert_eq!(other.elected().statuses(), NONE, "it has passed the inboxes on");
+}
+
+#[test]
+fn follower_keeps_the_inboxes_until_the_successor_has_had_time_to_tell_them() {
+    for (lifetime_ms, expected) in [(0, vec![format!("a: {CHANGE}")]), (1000, vec![])] {
+        let mut leader = Harness::leading(json!({}));
+        leader.pull("a", LONG_PULL);
+        let (mut other, mut successor) = (leader.informed_follower(), leader.informed_follower().elected());
+        other.stream.enter_term(2, false, &mut other.out);
+        (0..lifetime_ms / 100).for_each(|_| successor.advance(100 * MILLISECOND));
+        other.receive_notes_of(&successor);
+        assert_eq!(other.elected().statuses(), expected);
+    }
+}
+
+#[test]
+fn follower_that_opens_the_stream_gets_the_notes_at_once() {
+    let mut leader = Harness::leading(json!({}));
+    leader.pull("a", LONG_PULL);
+    leader.run();
+    leader.out.notes.clear();
+    leader.receive_notes_of(&leader.restarted_follower());
+    assert_eq!(leader.informed_follower().elected().statuses(), [format!("a: {CHANGE}")]);
 }
 
 #[test]
