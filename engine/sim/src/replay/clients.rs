@@ -292,6 +292,7 @@ impl Clients {
                 json!({"set_state": {"name": name, "state": state}})
             }
             18 => json!({"unpin": {"name": name, "group": PRIORITY_GROUP}}),
+            _ if rng.below(2) == 0 => json!({"end_inherited_pulls": {}}),
             _ => json!({"end_pulls": {}}),
         };
         self.command(command);
