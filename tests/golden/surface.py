@@ -93,9 +93,9 @@ async def list_surface(fleet, build=None):
         await js.create_consumer("ORDERS", "C")
 
         async def list_stall_with_trend():
-            """A consumer has a trend once a survey has found it with unfinished messages."""
+            """A consumer has a trend once a survey has found it with unfinished messages. Until then, it is null."""
             fields = list_fields((await get(fleet["n1"], f"/why/stall?{_STREAM}")).json(), "/why/stall")
-            return fields if "/why/stall.consumers.trend" in fields else set()
+            return fields if any(each.startswith("/why/stall.consumers.trend.") for each in fields) else set()
 
         found |= await eventually(list_stall_with_trend, within_s=30)
         await js.pull("ORDERS", "C")
