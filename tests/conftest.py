@@ -16,6 +16,7 @@ from tests.kit.features import FEATURES
 from tests.kit.long_tests import LONG_TESTS
 from tests.kit.mqtt import MqttClients, mqtt_clients
 from tests.kit.raw_client import RawClient, raw_client
+from tests.kit.samples import mark_unsampled
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
 
@@ -72,6 +73,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         parameters = list(item.callspec.params.values()) if hasattr(item, "callspec") else []
         if find_server_kinds(parameters) == {ServerKind.NATS_SERVER} and not item.get_closest_marker("mixed"):
             item.add_marker(pytest.mark.real)
+    mark_unsampled(items)
     selected = config.getoption("--server-kind")
     if selected == "both":
         return
