@@ -18,10 +18,12 @@ from tests.topology.leader_change_scenarios import step_downs
 from tests.topology.mqtt_scenarios import mqtt_session, with_mqtt
 from tests.topology.rate_limit_scenarios import rate_limited_publisher, with_limited_users
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
-from tests.topology.scenarios import SCENARIOS, backup, pull
+from tests.topology.scenarios import SCENARIOS, backup, large_object, pull, push_with_flow_control
 from tests.topology.sites import run_at
 
 OWN_SCENARIOS = (dead_letters, key_order, api_reads_after_write, incremental_backup, step_downs)
+COSTLY_SCENARIOS = (large_object, push_with_flow_control, backup)
+"""The gate runs a sample of these."""
 
 
 def has_mqtt(place, kind):
@@ -60,6 +62,7 @@ CELLS = [
         site,
         scenario,
         id=f"{'lab' if place is lab_of_hosts else kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
+        marks=[pytest.mark.matrix] if scenario in COSTLY_SCENARIOS else [],
     )
     for place, kind, layout, site in SITES
     for scenario in (*SCENARIOS, *OWN_SCENARIOS, mqtt_session, rate_limited_publisher)

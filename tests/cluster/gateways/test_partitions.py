@@ -167,6 +167,7 @@ async def change_subscriptions(one: Side, other: Side) -> None:
         await side.subscribe(range(SUBJECTS, SUBJECTS + SUBJECTS // 3))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("drop_pending", [False, True], ids=["late", "never"])
 @pytest.mark.parametrize("sender", [0, 1], ids=["first", "second"])
 @pairs

@@ -45,6 +45,7 @@ async def get_compression_modes(server: Server) -> set[str]:
     return {row["compression"] for row in page["leafs"]}
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("name", NAMES)
 async def test_publish_in_both_directions(kinds: Kinds, name: str, authority: CertificateAuthority) -> None:
@@ -72,6 +73,7 @@ async def test_hub_accepts_a_compressed_websocket_message_above_max_payload(auth
             assert (await hub_client.expect_message()).payload == payload(1 << 20)
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("name", NAMES)
 async def test_deny_rules_apply_per_remote(kinds: Kinds, name: str, authority: CertificateAuthority) -> None:
@@ -131,6 +133,7 @@ def format_compression(text: str) -> str:
     return f"compression: {text}" if text else ""
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("case", sorted(NEGOTIATION_CASES))
 @pytest.mark.parametrize("name", ["tcp", "tls", "ws"])

@@ -95,6 +95,7 @@ async def test_recovery_after_partition(mix: str, drop_pending: bool, monkeypatc
         await audit(cluster)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("sender", [0, 1], ids=["first", "second"])
 @pytest.mark.parametrize("mix", MIXES)
 async def test_one_way_partition_is_detected(mix: str, sender: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -128,6 +128,7 @@ async def test_larger_pool_size_wins(kinds: Kinds, seed: int, joiner: int, size:
         await wait_for_accounts(one, other, "x", "y", "s")
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("unpooled", [0, 1])
 async def test_disabled_pooling_uses_one_route(kinds: Kinds, unpooled: int) -> None:
@@ -280,6 +281,7 @@ async def test_reload_pins_and_unpins_account(kinds: Kinds, first: int) -> None:
                     await wait_for_delivery(publisher, subscriber, "mark")
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("index", [0, 1], ids=["seed", "joiner"])
 async def test_reload_changes_pool_size(kinds: Kinds, index: int) -> None:

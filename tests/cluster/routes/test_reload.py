@@ -92,6 +92,7 @@ async def test_reload_changes_permissions(kinds: Kinds, index: int) -> None:
             assert await get_route_ids(servers[index]) == before, "routes must not reconnect"
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("index", [0, 1], ids=["seed", "joiner"])
 async def test_reload_changes_compression(kinds: Kinds, index: int) -> None:

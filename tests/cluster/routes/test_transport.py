@@ -48,6 +48,7 @@ async def get_compression_modes(server: Server) -> set[str]:
     return {route["compression"] for route in page.json()["routes"]}
 
 
+@pytest.mark.matrix
 @pairs
 @pytest.mark.parametrize("case", sorted(NEGOTIATION_CASES))
 async def test_compression_negotiation(kinds: Kinds, case: str) -> None:
