@@ -19,7 +19,7 @@ struct Input {
 }
 
 fn read_corpus(target: &str) -> Vec<Input> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
+    let directory = Path::new("../fuzz/corpus").join(target);
     let files = std::fs::read_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut paths: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
     assert!(paths.len() > 20, "only {} files in {}", paths.len(), directory.display());
@@ -57,7 +57,7 @@ fn try_mutations(target: &str, body: fn(&[u8]), count: u64) {
             mutate(&mut data, &corpus[rng.below(corpus.len())].data, &mut rng);
         }
         if std::panic::catch_unwind(|| heap::run_bounded(body, &data)).is_err() {
-            let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{target}-{seed}"));
+            let path = std::env::temp_dir().join(format!("{target}-{seed}"));
             std::fs::write(&path, data).unwrap();
             panic!("{target} fails with seed {seed}; the input is in {}", path.display());
         }
