@@ -9,17 +9,24 @@ PREVIOUS_RELEASE := 49a632c076219162e1b37c115bf505c4b886f4e7
 OLDER_RELEASES := d21e9285977d33a0c9c77be6c5a69be3bd9e615b 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
-# The engine's Cargo profile (engine/Cargo.toml). `release` takes longer to build, and is for what is shipped
-# or measured. Set PROFILE=release to run any other target with it. As in release 1.0.0, LTO=thin selects that build, and
-# LTO=off the quicker one.
-PROFILE := $(if $(filter thin,$(or $(LTO),$(if $(filter wheel bench performance,$(MAKECMDGOALS)),thin))),release,dev)
+# How the engine is compiled (engine/Cargo.toml): `dev`, `checked` with assertions and overflow checks, or `release`, which is
+# for what is shipped or measured. LTO=thin and LTO=off are the earlier names of `release` and `dev`.
+PROFILE := dev
+ifneq ($(LTO),)
+PROFILE := $(if $(filter thin,$(LTO)),release,dev)
+else ifneq ($(filter wheel bench performance,$(MAKECMDGOALS)),)
+PROFILE := release
+else ifneq ($(filter test-all faults oracle fuzz,$(MAKECMDGOALS)),)
+PROFILE := checked
+endif
+PROFILE_FLAGS := --profile $(if $(filter checked,$(PROFILE)),dev --config $(CURDIR)/engine/checked.toml,$(PROFILE))
 SYSTEM := $(shell uname -s)
 BIN := $(VENV)/bin
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
-RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
+RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name '*.toml' \) -print) engine/Cargo.lock
 
-.PHONY: FORCE server up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE server up cluster wheel build stages test test-all test-docker test-pythons oracle faults fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -56,7 +63,7 @@ $(VENV)/.deps: $(VENV)/.runtime
 
 $(VENV)/.native: $(VENV)/.builder $(RUST_SOURCES) pyproject.toml $(if $(filter $(PROFILE),$(shell cat $(VENV)/.native 2>/dev/null)),,FORCE)
 	@echo "Compiling the Rust engine. The first build takes about 4 to 11 minutes on two cores."
-	. $(BIN)/activate && maturin develop --profile $(PROFILE) --skip-install $$(test -t 2 || echo --quiet)
+	. $(BIN)/activate && maturin develop $(PROFILE_FLAGS) --skip-install $$(test -t 2 || echo --quiet)
 	@echo $(PROFILE) >$@
 
 FORCE: ;
@@ -94,7 +101,7 @@ LICENSE-THIRD-PARTY: deploy/write_notices.py engine/Cargo.lock | check-prerequis
 # Installed as in the image, with only the run-time dependencies.
 .tools/installed/.wheel: $(VENV)/.native LICENSE-THIRD-PARTY $(shell find services -type f -not -name '*.pyc' -not -name '*.so')
 	@rm -rf dist
-	. $(BIN)/activate && maturin build --profile $(PROFILE) --locked --quiet --out dist
+	. $(BIN)/activate && maturin build $(PROFILE_FLAGS) --locked --quiet --out dist
 	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
 	@$(@D)/bin/python -m pip uninstall --quiet --quiet --yes natsfleet
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint requirements.lock dist/*.whl
@@ -118,13 +125,15 @@ $(RELEASE_WHEELS): .tools/releases/%/.wheel: | $(VENV)/.builder
 	@mkdir -p .tools/collector $(@D) && cp $^ .tools/collector
 	cd .tools/collector && go build -mod=mod -gcflags='all=-N -l' -o ../bin/otelcol .
 
-test: check-lint-prerequisites ## Build, then run the checks and the quick tests. Needs no root, Go or browser
-	@$(MAKE) --no-print-directory --jobs=2 build PROFILE=$(PROFILE)
-	.ci/stages quick
+test: stages ## Build, then run the checks and the quick tests. Needs no root, Go or browser
 
-test-all: check-test-prerequisites ## Build, then run the tests that `make test` leaves out. Needs root
-	@$(MAKE) --no-print-directory --jobs=2 build tools wheel PROFILE=$(PROFILE)
-	.ci/stages rest
+test-all: stages ## Build, then run the tests that `make test` leaves out. Needs root
+
+# `make test test-all` builds once, and runs the tests of both in one queue.
+STAGES := $(if $(filter test,$(MAKECMDGOALS)),quick) $(if $(filter test-all,$(MAKECMDGOALS)),rest)
+stages: $(if $(filter rest,$(STAGES)),check-test-prerequisites,check-lint-prerequisites)
+	@$(MAKE) --no-print-directory --jobs=2 build $(if $(filter rest,$(STAGES)),tools wheel) PROFILE=$(PROFILE)
+	.ci/stages $(STAGES)
 
 test-docker: build tools wheel ## Run the container tests on this host's Docker engine instead of the stand-in. Needs root, and ports 4222 to 8225 free
 	$(BIN)/python -m pytest -q --docker -o faulthandler_timeout=0 $(addprefix tests/operations/test_,$(addsuffix .py,image compose compose_upgrade compose_changes production helm memory_limit))

@@ -20,7 +20,7 @@ from tests.kit.samples import mark_unsampled
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
 
-pytest_plugins = ["tests.kit.internal_errors", "tests.kit.timings"]
+pytest_plugins = ["tests.kit.disks", "tests.kit.internal_errors", "tests.kit.timings", "tests.kit.scheduling"]
 
 # Every run generates the same examples, and a busy machine fails none of them. Loading the profile here, and not in a hook,
 # lets `--hypothesis-profile` replace it.

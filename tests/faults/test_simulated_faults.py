@@ -24,11 +24,11 @@ def first_seed() -> int:
 
 
 def test_j17_raft_wal_and_stream_invariants_hold() -> None:
-    profile = "release" if "FAULT_CYCLES" in os.environ else "dev"
-    build = ["cargo", "build", "--locked", "--quiet", "--manifest-path", "engine/Cargo.toml"]
-    # Select the same packages as the engine's tests, to reuse their build artifacts.
-    subprocess.run([*build, "--workspace", "--bin", PROGRAM, "--profile", profile], cwd=REPOSITORY, check=True)
-    program = REPOSITORY / "engine" / "target" / ("release" if profile == "release" else "debug") / PROGRAM
+    build = ["cargo", "build", "--locked", "--quiet", "--manifest-path", "engine/Cargo.toml", "--bin", PROGRAM]
+    # These are the flags of the stage `simulation`, so that its build is reused.
+    flags = ["--config", "engine/checked.toml", "--package", "natsfleet-py", "--package", "natsfleet-sim"]
+    subprocess.run([*build, *flags], cwd=REPOSITORY, check=True)
+    program = REPOSITORY / "engine/target/debug" / PROGRAM
     command = [program, "--seed", str(first_seed()), "--runs", str(cycles(MIN_RAFT_RUNS))]
     result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr + result.stdout

@@ -28,6 +28,12 @@ def tree_cpu_s(pid):
     return ticks / CLOCK_TICKS
 
 
+def read_wall_times(path):
+    """Return the wall seconds of each test in a file that this plugin has written."""
+    rows = (line.split("\t", 2) for line in path.read_text().splitlines())
+    return {test: float(wall_s) for wall_s, _, test in rows}
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
     if not (path := os.environ.get(FILE_VARIABLE)):
