@@ -1,7 +1,7 @@
 """The unfinished purge of an account, which the configuration no longer has when the store is opened."""
 
-from tests.durability.operated import ACCOUNTS
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import ACCOUNTS
 
 WITH_PURGED_ACCOUNT = ACCOUNTS.replace(
     "SYS {", "GONE { jetstream: enabled, users: [{user: gone, password: gone}] }, SYS {"

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.durability.operated import OperatedCluster
+from tests.kit.jetstream_clusters import JetStreamCluster
 
 MESSAGES = 96
 """Enough to fill two blocks of a stream with `MAX_BYTES`."""
@@ -30,14 +30,14 @@ async def fill_and_stop(cluster, jetstream="", **config):
         await js.create_stream_when_ready("OLD", max_bytes=MAX_BYTES, **config)
         for number in range(MESSAGES):
             assert (await js.publish(f"OLD.{number % 8}", payload(number)))["seq"] == number + 1
-    cluster.stop("n1")
+    await cluster.stop("n1")
 
 
 @pytest.mark.parametrize(
     ("jetstream", "compression"), [("", "none"), ("", "s2"), ("key: secret", "none")], ids=["plain", "s2", "encrypted"]
 )
 async def test_no_wait_pull_gets_a_cold_backlog_in_order(fleet, jetstream, compression):
-    cluster = OperatedCluster(fleet, 1)
+    cluster = JetStreamCluster(fleet, 1)
     await fill_and_stop(cluster, jetstream, compression=compression)
     await cluster.start(jetstream=jetstream).wait_healthy()
     async with cluster.client() as js:
@@ -50,7 +50,7 @@ async def test_no_wait_pull_gets_a_cold_backlog_in_order(fleet, jetstream, compr
 
 
 async def test_consumer_does_not_wait_for_a_missing_block(fleet):
-    cluster = OperatedCluster(fleet, 1)
+    cluster = JetStreamCluster(fleet, 1)
     await fill_and_stop(cluster, "key: secret")
     min(evict(cluster.store("n1"))).unlink()
     cluster.start(jetstream="key: secret")

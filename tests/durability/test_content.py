@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.eventually import consistently, eventually
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import find_natsfleet
 
@@ -22,9 +22,9 @@ def files_with(folder, text):
 
 
 async def test_divergent_replica_with_valid_checksums_is_rebuilt(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
-    cluster.stop("n3")
+    await cluster.stop("n3")
     forged = bytes(one ^ other for one, other in zip(b"order 7", CRC32C_POLYNOMIAL, strict=True))
     store = cluster.store("n3") / "jetstream"
     (block,) = files_with(store / "streams", b"order 7")
@@ -38,14 +38,14 @@ async def test_divergent_replica_with_valid_checksums_is_rebuilt(fleet):
 
     # The node counts its damaged replicas once a second.
     await eventually(reports_only_the_quarantine, within_s=RECOVERY_S)
-    cluster.stop("n3")
+    await cluster.stop("n3")
     assert files_with(store / "quarantine", forged)
     assert files_with(store / "streams", b"order 7")
     assert not files_with(store / "streams", forged)
 
 
 async def test_secure_delete_erases_payload_on_all_replicas(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     assert files_with(fleet.folder, b"order 7")
     async with cluster.client() as js:
@@ -56,7 +56,7 @@ async def test_secure_delete_erases_payload_on_all_replicas(fleet):
 
 
 async def test_secure_delete_erases_the_copy_that_a_crash_left_in_a_block(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed()
     async with cluster.client() as js:
         # An erasure ends with a checkpoint, which refers to the block that is still being written.
@@ -70,14 +70,14 @@ async def test_secure_delete_erases_the_copy_that_a_crash_left_in_a_block(fleet)
     async with cluster.client() as js:
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=21)
     await eventually(lambda: not files_with(fleet.folder, b"card number"), within_s=RECOVERY_S)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await trio.run_process([find_natsfleet(), "store", "verify", cluster.store("n1")])
     async with cluster.start().client() as js:
         await js.wait_for_messages("ORDERS", 20)
 
 
 async def test_filtered_source_leaves_other_workqueue_messages(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed(retention="workqueue")
     async with cluster.client() as js:
         await js.publish("ORDERS.east")
@@ -87,7 +87,7 @@ async def test_filtered_source_leaves_other_workqueue_messages(fleet):
 
 
 async def test_consumer_with_pending_ack_is_not_inactive(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed()
     async with cluster.client() as js:
         await js.create_consumer("ORDERS", "worker", inactive_threshold=3 * 10**9, ack_wait=120 * 10**9)

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.kit.eventually import eventually
+from tests.kit.jetstream import try_publish
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import REPOSITORY, find_natsfleet
 from tests.kit.small_disks import fill, small_disk
@@ -38,7 +39,7 @@ def contents(folder):
 
 
 async def test_rolling_disk_replacement_loses_nothing(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     await cluster.seed("PAIR", num_replicas=2)
     for name in cluster.names:
@@ -49,7 +50,7 @@ async def test_rolling_disk_replacement_loses_nothing(fleet):
 
 
 async def test_wiped_majority_recovers_from_survivor(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     async with cluster.client() as watcher:
         await watcher.client.subscribe("$JS.EVENT.ADVISORY.STREAM.RECOVERED.*")
@@ -67,9 +68,9 @@ async def test_wiped_majority_recovers_from_survivor(fleet):
 
 
 async def test_node_restored_from_old_copy_catches_up(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
-    cluster.stop("n3")
+    await cluster.stop("n3")
     shutil.copytree(cluster.store("n3"), fleet.folder / "copy")
     await cluster.start("n3").wait_healthy()
     await cluster.check_serving()
@@ -84,7 +85,7 @@ async def test_node_restored_from_old_copy_catches_up(fleet):
 
 
 async def test_last_node_resumes_only_after_rescue(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     assert "leader is known" in await run_procedure("Rescue the meta group", cluster)
     async with cluster.client() as watcher:
@@ -112,7 +113,7 @@ async def test_last_node_resumes_only_after_rescue(fleet):
 
 @pytest.mark.parametrize("key", ["", "secret"])
 async def test_export_restores_messages_and_consumer_backlog(fleet, key):
-    cluster = OperatedCluster(fleet, 1).start(jetstream=f"key: {key}" if key else "")
+    cluster = JetStreamCluster(fleet, 1).start(jetstream=f"key: {key}" if key else "")
     await cluster.seed()
     async with cluster.client() as js:
         await js.create_consumer("ORDERS", "worker", deliver_policy="new")
@@ -135,9 +136,9 @@ async def test_export_restores_messages_and_consumer_backlog(fleet, key):
 
 
 async def test_verify_reports_corrupt_stream(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     for path, data in contents(cluster.store("n1") / "jetstream/streams").items():
         path.write_bytes(data.replace(b"order 7", b"order X"))
     with pytest.raises(AssertionError, match="DAMAGED APP > ORDERS"):
@@ -145,26 +146,26 @@ async def test_verify_reports_corrupt_stream(fleet):
 
 
 async def test_standalone_node_joins_and_leaves_cluster(fleet):
-    cluster = OperatedCluster(fleet).start("n1", clustered=False)
+    cluster = JetStreamCluster(fleet).start("n1", clustered=False)
     await cluster.seed()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start("n2", "n3").wait_healthy()
     await cluster.start("n1").check_serving(at="n3")
     await cluster.wait_healthy()
-    cluster.stop(*cluster.names)
+    await cluster.stop(*cluster.names)
     await cluster.start("n1", clustered=False).check_serving(count=21)
 
 
 async def test_conflicting_meta_groups_suspend_jetstream(fleet):
-    cluster = OperatedCluster(fleet).start("n1", clustered=False)
+    cluster = JetStreamCluster(fleet).start("n1", clustered=False)
     await cluster.seed()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start("n2", "n3").seed("OTHER", at="n2")
     cluster.start("n1")
     for name in cluster.names:
         await cluster.wait_for_log(name, "JetStream is suspended")
         assert (await get(fleet[name], "/healthz")).status == 503
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await run_procedure("Export the streams of a stopped node", cluster)
     cluster.wipe("n1")
     await cluster.start("n1").wait_healthy()
@@ -174,7 +175,7 @@ async def test_conflicting_meta_groups_suspend_jetstream(fleet):
 
 
 async def test_full_disk_can_be_purged_after_crash(fleet):
-    cluster = OperatedCluster(fleet, 1)
+    cluster = JetStreamCluster(fleet, 1)
     cluster.store("n1").mkdir()
     with small_disk(cluster.store("n1"), megabytes=64) as disk:
         try:

@@ -12,10 +12,10 @@ from services.jetstream_node.storage.encryption import open_keys
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.files.atomic_write import read_checksummed, write_checksummed
 from tests.durability.format_2_state import CHECKS, PLACES
-from tests.durability.operated import ACCOUNTS, RECOVERY_S, OperatedCluster
 from tests.durability.test_content import CRC32C_POLYNOMIAL, files_with
 from tests.durability.test_formats import unpack
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import ACCOUNTS, RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.power_loss import PowerLossSimulator
 from tests.kit.servers import ServerKind, expect_start_failure, find_natsfleet
@@ -71,7 +71,7 @@ async def verify(cluster, key="fixture"):
 
 async def seeded(fleet, jetstream, count=1, **options):
     """Return a cluster that has finished any rewrite and holds 20 messages."""
-    cluster = OperatedCluster(fleet, count, **options).start(jetstream=jetstream)
+    cluster = JetStreamCluster(fleet, count, **options).start(jetstream=jetstream)
     await cluster.seed(num_replicas=count, allow_direct=True)
     for name in cluster.names if "key" in jetstream else ():
         await cluster.wait_for_log(name, REWRITTEN)
@@ -93,7 +93,7 @@ async def assert_intact(cluster):
 async def test_change_that_keeps_the_checksum_is_detected(fleet, cipher):
     settings = f"{KEY}, cipher: {cipher}"
     cluster = await seeded(fleet, settings)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     assert (await verify(cluster))[0] == 0
     (block,) = store_of(cluster).glob("streams/*/*.blk")
     # Both ciphers XOR a keystream into the data, so this changes the first payload and keeps its checksum valid.
@@ -108,7 +108,7 @@ async def test_change_that_keeps_the_checksum_is_detected(fleet, cipher):
 @pytest.mark.parametrize(("pattern", "position"), [("streams/*/*.blk", 150), ("log/*.log", 3 * 4096 + 30)])
 async def test_changed_replica_is_restored(fleet, pattern, position):
     cluster = await seeded(fleet, KEY, count=3)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     xor_into(min(store_of(cluster).glob(pattern)), position, b"\1")
     await cluster.start("n1", jetstream=KEY).wait_for_log("n1", "failed authentication")
     assert await metric(fleet["n1"], "authentication_failures_total") == 1
@@ -121,23 +121,23 @@ async def test_changed_replica_is_restored(fleet, pattern, position):
         return [stream["state"]["messages"] for stream in account["stream_detail"]] == [21]
 
     await eventually(has_all_messages, within_s=RECOVERY_S)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     _, output = await verify(cluster)
     assert "21 messages" in output and "DAMAGED APP" not in output, output
 
 
 async def test_plaintext_and_changed_meta_state_are_rejected_after_the_rewrite(fleet):
     cluster = await seeded(fleet, "")
-    cluster.stop("n1")
+    await cluster.stop("n1")
     store = store_of(cluster)
     (block,) = store.glob("streams/*/*.blk")
     plain_block, plain_meta = block.read_bytes(), read_checksummed(str(store / "streams.json"))
     await cluster.start(jetstream=KEY).wait_for_log("n1", REWRITTEN)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     block.write_bytes(plain_block)
     assert await payloads(cluster.start(jetstream=KEY), [1]) == [b""]
     await cluster.wait_for_log("n1", "0.blk failed authentication: its header")
-    cluster.stop("n1")
+    await cluster.stop("n1")
     for text in (read_checksummed(str(store / "streams.json"))[:-4] + '"}', plain_meta):
         for name in ("streams.json", "streams-again.json"):
             write_checksummed(str(store / name), text)
@@ -149,10 +149,10 @@ async def test_plaintext_and_changed_meta_state_are_rejected_after_the_rewrite(f
 @pytest.mark.parametrize(("version", "name"), [(1, "encrypted"), (2, "encrypted"), (2, "plain")])
 async def test_earlier_format_is_rewritten_once_finalized(fleet, version, name):
     unpack(name, fleet.folder, version)
-    cluster = OperatedCluster(fleet, 1).start(jetstream=KEY)
+    cluster = JetStreamCluster(fleet, 1).start(jetstream=KEY)
     await cluster.check_serving(deleted=1)
     assert await metric(fleet["n1"], "encryption_pending") == 1
-    cluster.stop("n1")
+    await cluster.stop("n1")
     store = store_of(cluster)
     assert files_with(store, UNAUTHENTICATED) and not files_with(store, AUTHENTICATED)
 
@@ -179,7 +179,7 @@ async def test_key_and_cipher_changes_leave_no_earlier_data(fleet):
         fleet.kill("n1")
         await cluster.start(jetstream=settings).wait_for_log("n1", REWRITTEN)
         await assert_intact(cluster)
-        cluster.stop("n1")
+        await cluster.stop("n1")
         assert_only_current_key(store_of(cluster), key, cipher)
         earlier.update(stored_keys(store_of(cluster), key, cipher))
     assert len(earlier) == 3
@@ -194,7 +194,7 @@ async def test_power_loss_during_the_rewrite_loses_nothing(fleet):
         for stream in streams:
             await js.create_stream(stream, allow_direct=True)
             await js.publish(f"{stream}.a", stream.encode() * 50_000)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     blocks = list(store_of(cluster).glob("streams/*/*.blk"))
 
     def rewritten():
@@ -220,7 +220,7 @@ async def test_power_loss_during_the_rewrite_loses_nothing(fleet):
         for stream in streams:
             assert (await js.request(f"$JS.API.DIRECT.GET.{stream}", b'{"seq":1}')).payload == stream.encode() * 50_000
     await assert_intact(cluster)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     assert_only_current_key(store_of(cluster), "other")
 
 
@@ -229,7 +229,7 @@ async def test_rewrite_waits_for_disk_space(fleet):
     with small_disk(fleet.folder / "n1", megabytes=64):
         try:
             cluster = await seeded(fleet, "max_file_store: 1GB")
-            cluster.stop("n1")
+            await cluster.stop("n1")
             filler = fill(fleet.folder / "n1")
             os.truncate(filler, filler.stat().st_size - (1 << 20))
             cluster.start(jetstream=f"max_file_store: 1GB, {KEY}")
@@ -240,7 +240,7 @@ async def test_rewrite_waits_for_disk_space(fleet):
             filler.unlink()
             await cluster.wait_for_log("n1", REWRITTEN)
             await assert_intact(cluster)
-            cluster.stop("n1")
+            await cluster.stop("n1")
             assert_only_current_key(store_of(cluster), "fixture")
         finally:
             print(fleet.logs())
@@ -249,12 +249,12 @@ async def test_rewrite_waits_for_disk_space(fleet):
 
 async def test_quarantined_files_keep_their_key(fleet):
     cluster = await seeded(fleet, KEY)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     store = store_of(cluster)
     (stream,) = store.glob("streams/*")
     shutil.copytree(stream, store / f"quarantine/{stream.name}-1")
     await cluster.start(jetstream=NEW_KEY).wait_for_log("n1", "keeps its earlier encryption keys")
-    cluster.stop("n1")
+    await cluster.stop("n1")
     command = [find_natsfleet(), "store", "verify", "--quarantined", cluster.store("n1")]
     result = await trio.run_process(command, env=os.environ | {"JS_KEY": "other"}, capture_stdout=True)
     assert b"20 messages" in result.stdout
@@ -265,7 +265,7 @@ async def test_quarantined_files_keep_their_key(fleet):
 
 async def test_secure_delete_changes_the_block_and_keeps_other_messages(fleet):
     cluster = await seeded(fleet, KEY)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     (block,) = store_of(cluster).glob("streams/*/*.blk")
     before = block.read_bytes()
     await cluster.start(jetstream=KEY).wait_healthy()
@@ -291,7 +291,7 @@ async def test_secure_delete_after_a_crash_overwrites_stale_records_and_keeps_ot
     async with cluster.client() as js:
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=21)
     await eventually(lambda: block.read_bytes() != before, within_s=RECOVERY_S)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     assert (await verify(cluster))[0] == 0
     assert await payloads(cluster.start(jetstream=KEY), [20, 21, 22]) == [b"order 20", b"", b"x" * (300 << 10)]
 
@@ -312,5 +312,5 @@ async def test_power_loss_while_a_wal_segment_is_reused_is_not_taken_for_damage(
         await eventually(has_reused_a_segment, within_s=90)
     fleet.kill("n1")
     power.cut_power()
-    await OperatedCluster(fleet, 1).start(jetstream=KEY).check_serving()
+    await JetStreamCluster(fleet, 1).start(jetstream=KEY).check_serving()
     assert "damaged" not in fleet["n1"].log_text() and "is missing" not in fleet["n1"].log_text()

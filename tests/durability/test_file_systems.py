@@ -12,24 +12,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.file_systems import FileSystem, as_image_layer, new_file_system
+from tests.kit.jetstream_clusters import JetStreamCluster
 
 
-def complaints(cluster: OperatedCluster, name: str = "n1") -> list[str]:
+def complaints(cluster: JetStreamCluster, name: str = "n1") -> list[str]:
     """Return the errors in a node's log, and its warnings about the store."""
     lines = cluster.fleet[name].log_text().splitlines()
     return [line for line in lines if "[ERR]" in line or "[WRN] JetStream" in line]
 
 
-def stream_directory(cluster: OperatedCluster, name: str = "n1") -> Path:
+def stream_directory(cluster: JetStreamCluster, name: str = "n1") -> Path:
     return cluster.store(name) / "jetstream/streams/1"
 
 
 @contextmanager
-def in_image(cluster: OperatedCluster, name: str = "n1") -> Iterator[None]:
+def in_image(cluster: JetStreamCluster, name: str = "n1") -> Iterator[None]:
     """Put the store of a stopped node into the lower layer of an overlay."""
     with as_image_layer(cluster.store(name), scratch=cluster.fleet.folder / "container"):
         try:
@@ -38,14 +38,14 @@ def in_image(cluster: OperatedCluster, name: str = "n1") -> Iterator[None]:
             print(cluster.fleet.logs())
 
 
-async def prepared_node(fleet: Deployment, jetstream: str = "") -> OperatedCluster:
-    cluster = OperatedCluster(fleet, 1).start(jetstream=jetstream)
+async def prepared_node(fleet: Deployment, jetstream: str = "") -> JetStreamCluster:
+    cluster = JetStreamCluster(fleet, 1).start(jetstream=jetstream)
     await cluster.seed()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     return cluster
 
 
-async def wait_for_file_check(cluster: OperatedCluster) -> None:
+async def wait_for_file_check(cluster: JetStreamCluster) -> None:
     """Wait until the node has checked its files. It notices a deleted manifest at the end of a check."""
     text = "manifest is missing or damaged"
     before = cluster.fleet["n1"].log_text().count(text)
@@ -81,7 +81,7 @@ async def test_directory_from_an_image_layer_that_is_replaced_with_its_copy_is_n
 
 
 @contextmanager
-def paused(cluster: OperatedCluster) -> Iterator[None]:
+def paused(cluster: JetStreamCluster) -> Iterator[None]:
     pid = cluster.fleet["n1"].role_pid("nf-jetstream")
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -91,9 +91,9 @@ def paused(cluster: OperatedCluster) -> Iterator[None]:
 
 
 async def test_damaged_replica_in_an_image_layer_is_quarantined_and_rebuilt(fleet: Deployment) -> None:
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     for state in stream_directory(cluster).glob("state.*"):
         state.write_bytes(state.read_bytes()[:-1])
     files = sorted(path.name for path in stream_directory(cluster).iterdir())

@@ -18,10 +18,10 @@ from tests.durability.format_9_state import check_replacements
 from tests.durability.format_10_state import check_interest
 from tests.durability.format_11_state import check_purge, has_purge
 from tests.durability.format_12_state import check_burst
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.key_order import ORDER_KEY, create_ordered, take_available
 from tests.kit.servers import ServerKind, expect_start_failure, running_server
 from tests.kit.tools import Tool
@@ -37,7 +37,7 @@ def unpack(name, folder, version=1):
 async def test_store_opens(fleet, version, name):
     unpack(name, fleet.folder, version)
     count, jetstream = stores(version)[name]
-    cluster = OperatedCluster(fleet, count).start(jetstream=jetstream)
+    cluster = JetStreamCluster(fleet, count).start(jetstream=jetstream)
     if has_purge(version, jetstream):
         await check_purge(cluster)
     await cluster.wait_healthy()
@@ -76,14 +76,14 @@ async def test_store_opens(fleet, version, name):
 @pytest.mark.parametrize("name", ["plain", "cluster"])
 async def test_format_2_features_wait_for_finalize(fleet, name):
     unpack(name, fleet.folder)
-    cluster = OperatedCluster(fleet, STORES[name][0]).start()
+    cluster = JetStreamCluster(fleet, STORES[name][0]).start()
     await cluster.wait_healthy()
     await cluster.wait_for_log("n1", "JetStream uses stored format 1")
     timers = {"name": "TIMERS", "allow_msg_schedules": True}
     async with cluster.client() as js:
         error = await js.expect_api_error("STREAM.CREATE.TIMERS", 10185, **timers)
     assert "finalize the upgrade with `natsfleet admin finalize" in error and "auto_finalize" in error
-    cluster.stop(*cluster.names)
+    await cluster.stop(*cluster.names)
 
     def stored_version():
         return json.loads(read_checksummed(str(cluster.store("n1") / "jetstream/streams.json")))["version"]
@@ -106,14 +106,14 @@ async def test_key_order_waits_for_format_5(fleet, tmp_path):
         await create_ordered(js, "xx")
         snapshot = await take_snapshot(js, "S")
     unpack("plain", fleet.folder, 4)
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.wait_healthy()
     refusal = "stored format 5 is required for consumers that are ordered by key, but format 4 is in use; finalize"
     async with cluster.client() as js:
         request = {"stream_name": "ORDERS", "config": {"ack_policy": "explicit", "metadata": {ORDER_KEY: "subject"}}}
         assert refusal in await js.expect_api_error("CONSUMER.CREATE.ORDERS.C", 10185, **request)
         assert refusal in (await restore(js, snapshot.archive, snapshot))["error"]["description"]
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start(more="fleet { auto_finalize: true }").wait_healthy()
     async with cluster.client() as js:
         await eventually(lambda: js.try_api("CONSUMER.CREATE.ORDERS.C", **request))
@@ -122,7 +122,7 @@ async def test_key_order_waits_for_format_5(fleet, tmp_path):
 
 async def test_sync_intervals_wait_for_format_8(fleet):
     unpack("plain", fleet.folder, 7)
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         relaxed = {"name": "S", "metadata": {"natsfleet.sync_interval": "1s"}}
@@ -138,7 +138,7 @@ async def test_sync_intervals_wait_for_format_8(fleet):
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):
     """Earlier releases ask for these values on every reconnect, and cannot update a consumer that has others."""
     unpack("cluster", fleet.folder)
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("JOBS", retention="workqueue", num_replicas=3)
@@ -174,7 +174,7 @@ def test_unknown_wal_version_fails_startup_without_changes(fleet):
 
 async def test_nats_server_store_is_rejected(fleet):
     fleet.kind = ServerKind.NATS_SERVER
-    await OperatedCluster(fleet, 1).start().seed()
+    await JetStreamCluster(fleet, 1).start().seed()
     fleet.kill("n1")
     code, log = expect_start_failure(ServerKind.NATSFLEET, config=fleet.jetstream("n1"))
     assert (code, "1 stream(s) in nats-server's format" in log) == (1, True), log

@@ -1,8 +1,8 @@
 """Dead letters, schedules and sources wait on a full disk, and continue once it has space."""
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.dead_letters import create_streams, respond
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.small_disks import small_disk
 
 LETTERS = 60
@@ -10,7 +10,7 @@ PAYLOAD = bytes(128 << 10)
 
 
 async def fill_and_recover(fleet):
-    cluster = OperatedCluster(fleet, 1).start(jetstream="max_file_store: 1GB")
+    cluster = JetStreamCluster(fleet, 1).start(jetstream="max_file_store: 1GB")
     async with cluster.client() as js:
         await create_streams(js)
         await js.create_stream("PLANS", allow_msg_schedules=True)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 
 MESSAGES = 600
@@ -28,7 +28,7 @@ async def fill_and_restart(cluster, jetstream="", **config):
         await js.create_stream_when_ready("OLD", max_bytes=MAX_BYTES, **config)
         for seq in range(1, MESSAGES + 1):
             assert (await js.publish("OLD.rare" if seq in RARE else f"OLD.{seq % 3}", payload(seq)))["seq"] == seq
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start(jetstream=jetstream, more=NO_ROOM).wait_healthy()
 
 
@@ -36,7 +36,7 @@ async def fill_and_restart(cluster, jetstream="", **config):
     ("jetstream", "compression"), [("", "none"), ("", "s2"), ("key: secret", "none")], ids=["plain", "s2", "encrypted"]
 )
 async def test_reads_and_removals_work_from_the_index_files(fleet, jetstream, compression):
-    cluster = OperatedCluster(fleet, 1)
+    cluster = JetStreamCluster(fleet, 1)
     await fill_and_restart(cluster, jetstream, compression=compression)
     async with cluster.client() as js:
         await js.api("STREAM.MSG.DELETE.OLD", seq=300)
@@ -59,7 +59,7 @@ async def test_reads_and_removals_work_from_the_index_files(fleet, jetstream, co
 
 
 async def test_index_that_is_damaged_after_the_start_is_rebuilt(fleet):
-    cluster = OperatedCluster(fleet, 1)
+    cluster = JetStreamCluster(fleet, 1)
     await fill_and_restart(cluster)
     [index] = cluster.store("n1").rglob("1.idx")
     index.write_bytes(bytes(index.stat().st_size))
@@ -70,14 +70,14 @@ async def test_index_that_is_damaged_after_the_start_is_rebuilt(fleet):
 
 
 async def test_consumer_whose_count_takes_many_steps_reports_and_delivers_the_right_messages(fleet):
-    cluster, subjects, rounds = OperatedCluster(fleet, 1), 1000, 40
+    cluster, subjects, rounds = JetStreamCluster(fleet, 1), 1000, 40
     await cluster.start(more=NO_ROOM).wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("WIDE", max_bytes=1 << 30, max_msgs_per_subject=100)
         for seq in range(1, subjects * rounds + 1):
             await js.client.send(b"PUB WIDE.%d 1000\r\n%b\r\n" % (seq % subjects, bytes(1000)))
         await js.wait_for_messages("WIDE", subjects * rounds)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start(more=NO_ROOM).wait_healthy()
     start = {"deliver_policy": "by_start_sequence", "opt_start_seq": 1000}
     expected = [seq for seq in range(1000, subjects * rounds) if seq % subjects == 500]
@@ -86,7 +86,7 @@ async def test_consumer_whose_count_takes_many_steps_reports_and_delivers_the_ri
             created = await js.create_consumer("WIDE", name, filter_subject=subject, **start)
             assert created["num_pending"] == len(expected)
     assert await metric(cluster.fleet["n1"], "index_loads_total") > 8
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start(more=NO_ROOM).wait_healthy()
     async with cluster.client() as js:
         await js.pull("WIDE", "literal", {"batch": 100, "no_wait": True})

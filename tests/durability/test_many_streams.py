@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.durability.operated import OperatedCluster
+from tests.kit.jetstream_clusters import JetStreamCluster
 
 SUBJECTS_OVERLAP, INSUFFICIENT_STORAGE = 10065, 10047
 
@@ -18,7 +18,7 @@ async def create_at_once(js, configs):
 
 
 async def test_concurrent_creations_respect_subjects_and_limits(fleet):
-    cluster = OperatedCluster(fleet, 1).start(jetstream="max_file_store: 10000000")
+    cluster = JetStreamCluster(fleet, 1).start(jetstream="max_file_store: 10000000")
     async with cluster.client() as js:
         await js.create_stream("FIRST")
         rivals = [{"name": f"R{number}", "subjects": [f"r.{number % 4}.>"]} for number in range(20)]
@@ -28,7 +28,7 @@ async def test_concurrent_creations_respect_subjects_and_limits(fleet):
 
 
 async def test_concurrent_creations_are_spread_and_counted(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("R3", num_replicas=3)
@@ -48,7 +48,7 @@ async def test_concurrent_creations_are_spread_and_counted(fleet):
 
 @pytest.mark.parametrize(("created", "updated"), [(100, 1), (1, 100)])
 async def test_stream_without_files_keeps_its_sequences(fleet, created, updated):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     async with cluster.client() as js:
         await js.create_stream("S", first_seq=created)
         assert (await js.publish("S.a"))["seq"] == created
@@ -60,12 +60,12 @@ async def test_stream_without_files_keeps_its_sequences(fleet, created, updated)
 
 
 async def test_streams_without_a_final_checkpoint_survive_a_stop(fleet):
-    cluster, names = OperatedCluster(fleet, 1).start(), [f"S{number}" for number in range(80)]
+    cluster, names = JetStreamCluster(fleet, 1).start(), [f"S{number}" for number in range(80)]
     async with cluster.client() as js:
         assert await create_at_once(js, [{"name": name} for name in names]) == [0] * len(names)
         for name in names:
             await js.publish(name)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     assert len(list(cluster.store("n1").glob("**/streams/*"))) < len(names)
     await cluster.start().wait_healthy()
     async with cluster.client() as js:

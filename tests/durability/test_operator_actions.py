@@ -11,9 +11,10 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish, try_request
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import consistently, eventually
+from tests.kit.jetstream import try_publish, try_request
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.small_disks import fill, small_disk
 
 STREAMS = {"R2": 2, "R3": 3, "R5": 5}
@@ -116,7 +117,7 @@ ACTIONS = [crash, wipe, restore_old_copy, fill_disk, remove_peer, rescue]
 
 @pytest.fixture
 def cluster(fleet):
-    operated = OperatedCluster(fleet, 5)
+    operated = JetStreamCluster(fleet, 5)
     with ExitStack() as stack:
         for name in operated.names:
             operated.store(name).mkdir()

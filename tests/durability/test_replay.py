@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.durability.test_content import files_with
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 
 
@@ -18,13 +18,13 @@ async def last_message(js, stream, subject):
 
 async def start_with_checkpoint(fleet, count, **config):
     """Return a cluster whose checkpoints have the first message of `S.balance`, which is only in a block."""
-    cluster = OperatedCluster(fleet, count).start()
+    cluster = JetStreamCluster(fleet, count).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("S", allow_msg_counter=True, num_replicas=count, **config)
         await js.wait_for_stream_interest("S.balance")
         await add(js, "S.balance", 987654321)
-    cluster.stop(*cluster.names)
+    await cluster.stop(*cluster.names)
     await cluster.start().wait_healthy()
     return cluster
 

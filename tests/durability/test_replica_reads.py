@@ -1,8 +1,8 @@
 """Direct gets from replicas without a leader and from mirrors."""
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.direct_gets import STALE, try_direct_get
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 
 DENY = {"natsfleet.stale_reads": "deny"}
@@ -20,7 +20,7 @@ async def answer_with(js, stream, header):
 
 
 async def test_last_replica_answers_unless_forbidden(fleet):
-    cluster = OperatedCluster(fleet).start(jetstream="max_outstanding_catchup: 1M")
+    cluster = JetStreamCluster(fleet).start(jetstream="max_outstanding_catchup: 1M")
     await cluster.seed("STRICT", num_replicas=3, allow_direct=True, metadata=DENY)
     await cluster.seed("KV", num_replicas=3, allow_direct=True)
     await cluster.wait_healthy()
@@ -42,7 +42,7 @@ async def test_last_replica_answers_unless_forbidden(fleet):
 
 
 async def test_mirror_answers_for_its_origin_unless_forbidden(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed("KV", allow_direct=True)
     async with cluster.client() as js:
         await js.create_stream("COPY", subjects=[], mirror={"name": "KV"}, allow_direct=True)

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import find_natsfleet
 
@@ -39,9 +39,9 @@ def verify(cluster):
 
 async def standalone_with_blocks(fleet, jetstream=""):
     """Return a stopped node whose stream has 20 messages in its blocks."""
-    cluster = OperatedCluster(fleet, 1).start(jetstream=jetstream)
+    cluster = JetStreamCluster(fleet, 1).start(jetstream=jetstream)
     await cluster.seed()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     return cluster
 
 
@@ -51,11 +51,11 @@ async def wait_for_stream_recovery(cluster):
 
 
 async def test_node_with_an_older_copy_of_its_newest_segment_does_not_outvote_an_intact_one(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     segment = segment_with(files(cluster, "n2"), b"order 20")
     old = segment.read_bytes()
-    cluster.stop("n3")
+    await cluster.stop("n3")
     await cluster.check_serving()
     for name in ("n1", "n2"):
         fleet.kill(name)
@@ -66,7 +66,7 @@ async def test_node_with_an_older_copy_of_its_newest_segment_does_not_outvote_an
 
 
 async def test_standalone_node_reports_its_last_acknowledged_message_cut_off(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed()
     fleet.kill("n1")
     segment = segment_with(files(cluster), b"order 20")
@@ -95,7 +95,7 @@ async def test_standalone_node_restores_missing_files(fleet, patterns):
         assert (files(cluster) / name).exists()
         assert f"{name} is missing" in fleet["n1"].log_text()
     assert RECOVERED not in fleet["n1"].log_text()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     assert verify(cluster)[0] == 0
 
 
@@ -107,7 +107,7 @@ async def test_standalone_node_without_its_wal_keeps_its_blocks(fleet):
 
 
 async def test_stream_after_a_lost_meta_entry_does_not_take_over_the_files_of_another(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.wait_healthy()
     store = files(cluster)
     early = {name: (store / name).read_bytes() for name in ("streams.json", "streams-again.json")}
@@ -142,9 +142,9 @@ async def test_running_node_writes_deleted_files_again(fleet, jetstream):
 
 
 async def test_running_replica_whose_directory_is_deleted_is_rebuilt(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     await cluster.start("n1").wait_healthy()
     delete(files(cluster), "streams")
     await cluster.wait_for_log("n1", "streams/1 is missing")
@@ -154,10 +154,10 @@ async def test_running_replica_whose_directory_is_deleted_is_rebuilt(fleet):
 
 
 async def test_node_without_identity_and_wal_harms_no_peer_and_keeps_its_only_copy(fleet):
-    cluster = OperatedCluster(fleet).start("n1", more="server_tags: [first]").start("n2", "n3")
+    cluster = JetStreamCluster(fleet).start("n1", more="server_tags: [first]").start("n2", "n3")
     await cluster.seed(num_replicas=3)
     await cluster.seed("ONLY", placement={"tags": ["first"]})
-    cluster.stop("n1")
+    await cluster.stop("n1")
     delete(files(cluster), *IDENTITY, "streams*.json", "log")
     await cluster.start("n1", more="server_tags: [first]").wait_healthy()
     await cluster.check_serving(at="n2")
@@ -181,7 +181,7 @@ async def test_only_copy_without_checkpoints_is_quarantined_and_reported_once(fl
     async with cluster.client() as js:
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=1)
     await eventually(lambda: not (files(cluster) / "erasing").exists(), within_s=RECOVERY_S)
-    cluster.stop("n1")
+    await cluster.stop("n1")
     delete(files(cluster), "streams/1/state.*")
     await wait_for_stream_recovery(cluster.start())
     assert any(b"order 20" in path.read_bytes() for path in files(cluster).glob("quarantine/1-*/*.blk"))
@@ -197,6 +197,6 @@ async def test_only_copy_is_saved_from_open_files_when_its_directory_is_deleted(
     delete(files(cluster), "streams")
     await cluster.wait_for_log("n1", "streams/1 is missing")
     await cluster.check_serving()
-    cluster.stop("n1")
+    await cluster.stop("n1")
     status, report = verify(cluster)
     assert (status, "21 messages" in report) == (0, True), report

@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.faults.lengths import is_long_run
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.small_disks import small_disk
 
@@ -28,7 +28,7 @@ async def fetch_limits(fleet):
 async def test_kv_overwrites_use_bounded_disk_space(fleet, disk):
     keys, peak = 4096, 0
     batch = b"".join(b"PUB KV.%d 220\r\n%b\r\n" % (key, bytes(220)) for key in range(1, keys))
-    async with OperatedCluster(fleet, 1).start().client() as js:
+    async with JetStreamCluster(fleet, 1).start().client() as js:
         await js.create_stream("KV", max_msgs_per_subject=1)
         for total in range(keys, (5_000_000 if is_long_run() else 500_000) + keys, keys):
             await js.client.send(batch)
@@ -40,7 +40,7 @@ async def test_kv_overwrites_use_bounded_disk_space(fleet, disk):
 
 
 async def test_restart_keeps_default_storage_limit(fleet, disk):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     async with cluster.client() as js:
         await js.create_stream("BIG")
         for _ in range(200):
@@ -51,7 +51,7 @@ async def test_restart_keeps_default_storage_limit(fleet, disk):
 
 
 async def test_reload_changes_storage_limit(fleet):
-    async with OperatedCluster(fleet, 1).start(jetstream="max_file_store: 8MB").client() as js:
+    async with JetStreamCluster(fleet, 1).start(jetstream="max_file_store: 8MB").client() as js:
         await js.expect_api_error("STREAM.CREATE.BIG", 10047, name="BIG", max_bytes=16 << 20)
         fleet.reload("n1", "server_name: n1\n" + ACCOUNTS + fleet.jetstream("n1", "max_file_store: 32MB"))
         await js.create_stream_when_ready("BIG", max_bytes=16 << 20)
@@ -69,7 +69,7 @@ async def request_all(js, requests):
 async def test_many_streams_work_with_few_descriptors(fleet):
     count, limit = (10_000, 1024) if is_long_run() else (400, 256)
     names = [f"S{number}" for number in range(count)]
-    cluster = OperatedCluster(fleet, 1, options={"n1": {"wrapper": ["prlimit", f"--nofile=128:{limit}"]}}).start()
+    cluster = JetStreamCluster(fleet, 1, options={"n1": {"wrapper": ["prlimit", f"--nofile=128:{limit}"]}}).start()
     assert resource.prlimit(fleet["n1"].role_pid("nf-jetstream"), resource.RLIMIT_NOFILE) == (limit, limit)
     async with cluster.client() as js:
         await request_all(js, [(f"$JS.API.STREAM.CREATE.{name}", {"name": name}) for name in names])

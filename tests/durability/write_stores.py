@@ -19,8 +19,8 @@ from tests.durability.format_9_state import write_replacements
 from tests.durability.format_10_state import write_interest
 from tests.durability.format_11_state import WITH_PURGED_ACCOUNT, has_purge, write_purge
 from tests.durability.format_12_state import write_burst
-from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.servers import ServerKind
 from tests.topology.layouts import Operator
 
@@ -51,7 +51,7 @@ async def write_streams(fleet, count, jetstream, options, version):
     """Leave 20 messages and a consumer in a checkpoint, and one more message, an ack and a deletion only in the WAL."""
     has_page_files = version >= 6 and not jetstream  # Encrypted ones would add megabytes to the archive.
     accounts = WITH_PURGED_ACCOUNT if has_purge(version, jetstream) else ""
-    cluster = OperatedCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
+    cluster = JetStreamCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
     await cluster.start(jetstream=jetstream).seed(num_replicas=count)
     async with cluster.client() as js:
         await js.create_consumer("ORDERS", "worker")
@@ -61,7 +61,7 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_order(js, "CHECKPOINT", count)
         if has_page_files:
             await write_message_ids(js, count)
-    cluster.stop(*cluster.names)
+    await cluster.stop(*cluster.names)
     assert not has_page_files or any(fleet.folder.rglob("*.pages"))
     await cluster.start(jetstream=jetstream, more=accounts).check_serving()
     async with cluster.client() as js:

@@ -6,11 +6,11 @@ from datetime import datetime
 import pytest
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.faults.lengths import cycles
 from tests.kit.console import problems
 from tests.kit.eventually import eventually, every
-from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.jetstream import try_publish
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster, jetstream_cluster
 from tests.kit.wall_clocks import WallClock
 
 DAY_S = 86400
@@ -18,7 +18,7 @@ DAY_S = 86400
 
 async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
     clock = WallClock(fleet.folder / "n1")
-    cluster = OperatedCluster(fleet, options={"n1": {"more_environment": clock.environment()}}).start()
+    cluster = JetStreamCluster(fleet, options={"n1": {"more_environment": clock.environment()}}).start()
     await cluster.seed(num_replicas=3, max_age=3 * 3600 * 10**9)
     async with cluster.client("n3") as js:
 
@@ -65,7 +65,7 @@ async def test_node_that_starts_with_a_wrong_clock_uses_that_of_its_peers(tmp_pa
         await cluster.stop("n3")
         cluster.clocks["n3"].set_offset(days * DAY_S)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(cluster.start, "n3")
+            nursery.start_soon(cluster.start("n3").wait_listening)
             async for _ in every(0.005):
                 if (await js.request("S.first")).payload:
                     break

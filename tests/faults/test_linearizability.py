@@ -8,11 +8,11 @@ import signal
 import pytest
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.faults.lengths import cycles
 from tests.kit.direct_gets import STALE, try_direct_get, try_exchange
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import header_block
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.paused_thread import are_stopped
 
 
@@ -69,7 +69,7 @@ class Register:
 
 
 async def test_j11_key_is_linearizable_across_failovers(fleet):
-    cluster, register = OperatedCluster(fleet).start(), Register()
+    cluster, register = JetStreamCluster(fleet).start(), Register()
     await cluster.seed("KV", num_replicas=3, max_msgs_per_subject=1, allow_direct=True)
     for crashes in [False, True] * cycles(1):
         await cluster.wait_healthy()
@@ -92,7 +92,7 @@ async def test_j11_key_is_linearizable_across_failovers(fleet):
 
 @pytest.mark.parametrize("reader", ["control plane", "engine"])
 async def test_j11_leader_answers_no_message_get_without_a_quorum(fleet, reader):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed("KV", num_replicas=3, max_msgs_per_subject=1)
     await cluster.wait_healthy()
     async with cluster.client() as js:

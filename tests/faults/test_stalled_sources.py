@@ -1,8 +1,8 @@
 """J13: mirrors and sources have no gaps or duplicates, and report a stall as lag."""
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.topology.layouts import ACCOUNTS
 
 FLOW_CONTROL_IMPORT = '{service: {account: APP, subject: "$JS.FC.>"}}, '
@@ -16,7 +16,7 @@ async def read_payloads(js, stream, count):
 
 
 async def test_j13_source_follows_recreated_origin(fleet):
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.seed()
     async with cluster.client() as js:
         await js.create_stream("COPY", sources=[{"name": "ORDERS"}])

@@ -14,9 +14,10 @@ import pytest
 
 from services.jetstream_node.storage.meta_store import CHECKPOINT_ENTRIES
 from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX
+from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, jetstream_client
-from tests.kit.jetstream_clusters import JetStreamCluster
+from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import Server, ServerKind, running_server
 from tests.kit.small_disks import small_disk
@@ -143,9 +144,7 @@ async def test_clients_stay_connected_while_jetstream_cannot_restart(tmp_path: P
 
 async def test_cluster_forms_although_a_node_cannot_record_its_vote_at_first(tmp_path: Path) -> None:
     with small_disk(tmp_path, megabytes=512) as disk:
-        cluster = JetStreamCluster(
-            disk, count=3, kind=ServerKind.NATSFLEET, more="", jetstream="", tags={}, networks=None
-        )
+        cluster = JetStreamCluster(Deployment(ServerKind.NATSFLEET, disk), settings=ClusterSettings())
         try:
             await cluster.start("n1")
             first = cluster.servers["n1"]
@@ -156,4 +155,4 @@ async def test_cluster_forms_although_a_node_cannot_record_its_vote_at_first(tmp
             await cluster.wait_for_all_peers()
             assert "Role jetstream_node" not in first.log_text()
         finally:
-            await cluster.kill(*cluster.servers)
+            cluster.fleet.close()

@@ -16,9 +16,9 @@ from pathlib import Path
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import ServerKind, find_natsfleet
 
@@ -80,7 +80,7 @@ async def list_surface(fleet, build=None):
     """Run a cluster with an edge site, a stream and a consumer."""
     options = {"build": build} if build else {}
     cluster, [hub] = (
-        OperatedCluster(fleet, options=dict.fromkeys(("n1", "n2", "n3"), options)),
+        JetStreamCluster(fleet, options=dict.fromkeys(("n1", "n2", "n3"), options)),
         fleet.addresses("hub").values(),
     )
     cluster.start("n1", more=f'leafnodes {{ listen: "{hub}" }}').start("n2", "n3")

@@ -9,11 +9,11 @@ from datetime import datetime
 import pytest
 import trio
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.browser import browser
 from tests.kit.console import LOGIN, Operator
 from tests.kit.eventually import eventually, every
 from tests.kit.jetstream import header_block, jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 
@@ -305,7 +305,7 @@ async def test_rewind_a_consumer_and_redrive_many_dead_letters(server, js, opera
 
 
 async def test_drain_a_node_until_it_is_safe_to_stop(fleet, operator):
-    cluster = OperatedCluster(fleet).start(more=LOGIN)
+    cluster = JetStreamCluster(fleet).start(more=LOGIN)
     await cluster.seed(num_replicas=3)
     async with cluster.client() as js:
         leader = (await js.api("STREAM.INFO.ORDERS"))["cluster"]["leader"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -24,11 +25,15 @@ class Deployment:
     def __init__(self, kind: ServerKind, folder: Path) -> None:
         self.kind = kind
         self.folder = folder
-        self.authority = CertificateAuthority(folder)
         self.servers: dict[str, Server] = {}
         self.extend_config: Callable[[str], str] = lambda config: config
         """Applies to the configuration of each server that `start` starts."""
         self._options: dict[str, dict[str, Any]] = {}
+
+    @cached_property
+    def authority(self) -> CertificateAuthority:
+        """The issuer of the servers' certificates. It writes to the folder, so it is created on first use."""
+        return CertificateAuthority(self.folder)
 
     def __getitem__(self, name: str) -> Server:
         """Wait until the named server is ready and return it."""
@@ -60,9 +65,7 @@ class Deployment:
     def kill(self, name: str) -> None:
         """Kill all of the server's processes."""
         if (server := self.servers.pop(name, None)) is not None:
-            server.kill()
-            server.assert_no_processes_left()
-            server.discard()
+            server.crash()
 
     def host(self, name: str) -> str:
         """Return the host by which other servers know this one."""

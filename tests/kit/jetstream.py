@@ -237,3 +237,16 @@ async def jetstream_client(server: Server, user: str = "") -> AsyncIterator[JetS
     async with raw_client(server) as client:
         await client.connect(headers=True, no_responders=True, **({"user": user, "pass": user} if user else {}))
         yield await ClusterJetStreamClient(client).open()
+
+
+async def try_request(js: JetStreamClient, subject: str, body: bytes = b"", *fields: str) -> Message | None:
+    """Return the reply, or None after a one-second timeout."""
+    with trio.move_on_after(1):
+        return await js.request(subject, body, headers=header_block(*fields) if fields else b"")
+    return None
+
+
+async def try_publish(js: JetStreamClient, subject: str, text: str) -> dict[str, Any] | None:
+    """Publish with a message ID and return the PubAck, or None on failure."""
+    reply = await try_request(js, subject, text.encode(), f"Nats-Msg-Id: {text}")
+    return reply.json() if reply and reply.payload and "error" not in reply.json() else None

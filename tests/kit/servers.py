@@ -190,6 +190,11 @@ class Server:
         """Return everything that the server has written to stdout and stderr."""
         return self._log_path.read_text(errors="replace")
 
+    @property
+    def is_ready(self) -> bool:
+        """Whether `wait_ready` has seen the server's ports."""
+        return bool(self._ports)
+
     def is_running(self) -> bool:
         """Return whether the main process is still running."""
         return self._process.poll() is None
@@ -242,6 +247,12 @@ class Server:
         for pid in self.descendants():
             with suppress(ProcessLookupError):  # already exited with its parent
                 os.kill(pid, signal.SIGKILL)
+
+    def crash(self) -> None:
+        """Kill the server, wait until all of its processes are gone, and remove its directory."""
+        self.kill()
+        self.assert_no_processes_left()
+        self.discard()
 
     def discard(self) -> None:
         """Kill any remaining processes and remove the server's directory."""

@@ -14,8 +14,8 @@ import pytest
 from services.shared.identity.nkeys import KeyKind, generate, public_key
 from tests.cluster.jetstream.test_placement import TAGS, get_peer_names, wait_for_stream
 from tests.kit.certificates import CertificateAuthority
-from tests.kit.jetstream_clusters import JetStreamCluster
-from tests.kit.servers import REPOSITORY, ServerKind
+from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster
+from tests.kit.servers import REPOSITORY
 from tests.operations.host import installed_build
 from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
@@ -69,31 +69,26 @@ def test_upgrade_from_a_release_and_rollback_lose_nothing(host, tmp_path, releas
 
 @pytest.mark.parametrize(("source", "target"), [("n1", "n2"), ("n2", "n1")])
 @pytest.mark.parametrize("commit", RECENT, ids=shorten)
-async def test_stream_moves_between_releases(tmp_path, release, source, target):
+async def test_stream_moves_between_releases(fleet, release, source, target):
     """n1 runs this build, and the others a release. The stream has full blocks that no checkpoint has seen."""
-    cluster = JetStreamCluster(
-        tmp_path, count=3, kind=ServerKind.NATSFLEET, more="", jetstream="", tags=TAGS, networks=None
-    )
-    cluster.builds = dict.fromkeys(("n2", "n3"), release)
+    builds = {name: {"build": release} for name in ("n2", "n3")}
+    cluster = JetStreamCluster(fleet, settings=ClusterSettings(tags=TAGS), options=builds)
     count, config = 3000, {"name": "S", "subjects": ["S.>"]}
-    try:
-        await cluster.start(*cluster.names)
-        await cluster.wait_for_all_peers()
-        async with cluster.client("n1") as js:
-            await js.create_stream("S", placement={"tags": [f"az:{source[1]}"]})
-            await js.wait_for_stream_interest("S.a")
-            for seq in range(1, count + 1):
-                assert (await js.publish(f"S.{seq % 7}", b"%020000d" % seq))["seq"] == seq
-            await js.api("STREAM.MSG.DELETE.S", seq=count - 500)
-            await js.api("STREAM.UPDATE.S", **config, placement={"tags": [f"az:{target[1]}"]})
-            info = await wait_for_stream(js, "S", lambda info: get_peer_names(info) == {target})
-            assert (info["state"]["messages"], info["state"]["num_subjects"]) == (count - 1, 7)
-            for seq in range(1, count + 1, 50):
-                message = (await js.api("STREAM.MSG.GET.S", seq=seq))["message"]
-                assert base64.b64decode(message["data"]) == b"%020000d" % seq
-        assert [str(release) in read_command_line(cluster.servers[name]) for name in ("n1", "n2")] == [False, True]
-    finally:
-        await cluster.kill(*cluster.servers)
+    await cluster.start(*cluster.names)
+    await cluster.wait_for_all_peers()
+    async with cluster.client("n1") as js:
+        await js.create_stream("S", placement={"tags": [f"az:{source[1]}"]})
+        await js.wait_for_stream_interest("S.a")
+        for seq in range(1, count + 1):
+            assert (await js.publish(f"S.{seq % 7}", b"%020000d" % seq))["seq"] == seq
+        await js.api("STREAM.MSG.DELETE.S", seq=count - 500)
+        await js.api("STREAM.UPDATE.S", **config, placement={"tags": [f"az:{target[1]}"]})
+        info = await wait_for_stream(js, "S", lambda info: get_peer_names(info) == {target})
+        assert (info["state"]["messages"], info["state"]["num_subjects"]) == (count - 1, 7)
+        for seq in range(1, count + 1, 50):
+            message = (await js.api("STREAM.MSG.GET.S", seq=seq))["message"]
+            assert base64.b64decode(message["data"]) == b"%020000d" % seq
+    assert [str(release) in read_command_line(cluster.servers[name]) for name in ("n1", "n2")] == [False, True]
 
 
 class Setup(NamedTuple):

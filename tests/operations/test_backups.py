@@ -10,8 +10,8 @@ from services.shared.backup.reader import StreamBounds, open_backup, split_batch
 from services.shared.backup.requests import Fragment
 from services.shared.engine.native import S2Session
 from services.shared.wire.jetstream_values import STAGED_KEY
-from tests.durability.operated import OperatedCluster
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.tools import Tool
 from tests.operations.samples import RELEASES, STREAMS, check_samples_usable, contents, fill_samples, start_release, url
 
@@ -24,7 +24,7 @@ async def copy_by_backup(nats, source, target, streams=STREAMS):
 
 @pytest.mark.parametrize("release", RELEASES)
 async def test_nats_server_backup_is_restored_exactly(originals, fleet, release, tmp_path):
-    source, cluster = start_release(originals, release), OperatedCluster(fleet).start()
+    source, cluster = start_release(originals, release), JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     async with jetstream_client(source) as old, cluster.client() as new:
         await fill_samples(old)
@@ -34,7 +34,7 @@ async def test_nats_server_backup_is_restored_exactly(originals, fleet, release,
 
 
 async def test_nats_server_restores_our_backup(originals, fleet, tmp_path):
-    target, cluster = start_release(originals, "2.15"), OperatedCluster(fleet, 1).start()
+    target, cluster = start_release(originals, "2.15"), JetStreamCluster(fleet, 1).start()
     async with jetstream_client(target) as theirs, cluster.client() as ours:
         await fill_samples(ours)
         await copy_by_backup(Tool("nats", home=tmp_path), fleet["n1"], target, STREAMS[:6])
@@ -44,7 +44,7 @@ async def test_nats_server_restores_our_backup(originals, fleet, tmp_path):
 @pytest.mark.parametrize("release", ["2.14", "2.15"])
 async def test_truncated_or_oversized_backup_leaves_no_stream(originals, fleet, release, tmp_path):
     source, nats = start_release(originals, release), Tool("nats", home=tmp_path)
-    cluster = OperatedCluster(fleet, 1).start(jetstream="max_file_store: 4MB")
+    cluster = JetStreamCluster(fleet, 1).start(jetstream="max_file_store: 4MB")
     async with jetstream_client(source) as old, cluster.client() as new:
         await fill_samples(old)
         for stream in ("JOBS", "ORDERS"):
@@ -62,7 +62,7 @@ async def test_truncated_or_oversized_backup_leaves_no_stream(originals, fleet, 
 
 
 async def test_message_far_above_max_payload_is_rejected(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     async with cluster.client() as js:
         subject = (await js.api("STREAM.RESTORE.S", config={"name": "S", "num_replicas": 3}, state={}))[

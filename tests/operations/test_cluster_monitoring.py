@@ -7,11 +7,11 @@ from contextlib import ExitStack
 import trio
 
 from services.shared.process.resource_limits import raise_descriptor_limit
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.browser import browser
 from tests.kit.console import Operator
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
@@ -28,7 +28,7 @@ async def until_page_has(server, path, text):
 
 
 async def test_dead_node_appears_in_diagnostics_and_console(fleet, tmp_path):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     await cluster.seed("<b&amp;")
     verdicts = [(await until_page_has(fleet[name], "/safe-to-stop", '"safe": true')) for name in cluster.names]
@@ -36,7 +36,7 @@ async def test_dead_node_appears_in_diagnostics_and_console(fleet, tmp_path):
     assert [stream["stream"] for item in verdicts for stream in item.json()["would_pause"]] == ["<b&amp;"]
     assert (await get(fleet["n1"], "/why/quorum")).json()["groups"] == []
 
-    cluster.stop("n3")
+    await cluster.stop("n3")
     verdict = await get(fleet["n1"], "/safe-to-stop")
     assert verdict.status == 503 and [item["stream"] for item in verdict.json()["would_lose_quorum"]] == ["", "ORDERS"]
     await until_page_has(fleet["n1"], "/why/quorum?account=APP&stream=ORDERS", "2 of 3 replicas are healthy")
@@ -67,7 +67,7 @@ async def test_dashboard_expects_the_configured_routes_without_jetstream(fleet):
 
 
 async def test_every_node_explains_a_stalled_consumer(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed()
     path = "/why/stall?account=APP&stream=ORDERS&consumer=worker"
     assert [(await get(fleet["n1"], item)).status for item in (path, "/why/stall", "/why/quorum?stream=X")] == [
@@ -85,7 +85,7 @@ async def test_every_node_explains_a_stalled_consumer(fleet):
 
 
 async def test_idle_replicas_pass_the_server_check(fleet, tmp_path):
-    await OperatedCluster(fleet).start().seed(num_replicas=3)
+    await JetStreamCluster(fleet).start().seed(num_replicas=3)
     nats = Tool("nats", home=tmp_path, base_args=["-s", url(fleet["n1"])])
     await consistently(lambda: nats.run("server", "check", "jetstream", "--replica-seen-critical=3s"), for_s=10)
 
@@ -102,7 +102,7 @@ async def test_idle_connections_do_not_block_health_check(fleet):
 
 
 async def test_account_report_gets_one_response_per_server(fleet, originals):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     routes = f'cluster {{ name: C, listen: "127.0.0.1:-1", routes: ["nats://{cluster.routes["n1"]}"] }}\n'
     originals.start("theirs", ACCOUNTS + routes)
     fleet.start("wide", ACCOUNTS + routes + "fleet { routers: 2 }")

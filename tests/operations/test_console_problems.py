@@ -4,10 +4,10 @@ import os
 import shutil
 from contextlib import ExitStack
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.browser import browser
 from tests.kit.console import Operator, problems, until_problem
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.pki import LOOPBACK, issue
 from tests.kit.small_disks import small_disk
 from tests.kit.tools import Tool
@@ -16,7 +16,7 @@ DISK_MEGABYTES = 1024
 
 
 async def test_first_page_leads_to_the_cause_of_each_fault(fleet, tmp_path):
-    cluster, [hub] = OperatedCluster(fleet), fleet.addresses("hub").values()
+    cluster, [hub] = JetStreamCluster(fleet), fleet.addresses("hub").values()
     with ExitStack() as disks:
         for name in cluster.names:
             cluster.store(name).mkdir()

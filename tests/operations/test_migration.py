@@ -16,11 +16,11 @@ from services.shared.backup.archive import encode_entry
 from services.shared.backup.requests import Fragment, ImportBatch
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
-from tests.durability.operated import OperatedCluster, try_request
 from tests.faults.lengths import is_long_run
 from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually
-from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream import jetstream_client, try_request
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.servers import find_natsfleet
 from tests.kit.tools import Tool, find_tool
 from tests.operations.samples import (
@@ -44,7 +44,7 @@ def migration(source, target, home):
 @pytest.fixture
 async def pair(originals, fleet, tmp_path):
     """Yield a client of a source with one stream, a client of an empty target, and the migrate command."""
-    source, target = start_release(originals, "2.15"), OperatedCluster(fleet, 1).start()
+    source, target = start_release(originals, "2.15"), JetStreamCluster(fleet, 1).start()
     async with jetstream_client(source) as old, target.client() as new:
         await old.create_stream("S", subjects=["s"])
         await old.create_consumer("S", "worker", ack_wait=HOUR_NS)
@@ -65,7 +65,7 @@ async def test_unknown_natsfleet_keys_are_copied_with_a_warning(pair):
 
 @pytest.mark.parametrize("release", RELEASES)
 async def test_all_stream_types_migrate_with_consumers(originals, fleet, release, tmp_path):
-    source, cluster = start_release(originals, release), OperatedCluster(fleet).start()
+    source, cluster = start_release(originals, release), JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     migrate = migration(source, fleet["n1"], tmp_path)
     async with jetstream_client(source) as old, cluster.client() as new:
@@ -89,7 +89,7 @@ async def test_all_stream_types_migrate_with_consumers(originals, fleet, release
 
 
 async def test_twenty_streams_move_under_writes_and_after_a_kill(originals, fleet, tmp_path):
-    source, target = OperatedCluster(originals).start(), OperatedCluster(fleet).start()
+    source, target = JetStreamCluster(originals).start(), JetStreamCluster(fleet).start()
     await source.wait_healthy()
     await target.wait_healthy()
     streams, count = [f"S{number}" for number in range(20)], 3300 if is_long_run() else 100
@@ -239,7 +239,7 @@ async def test_finished_migration_is_neither_repeated_elsewhere_nor_aborted(pair
 @pytest.mark.parametrize(("release", "storage"), [("2.15", "file"), ("2.12", "file"), ("2.10", "memory")])
 async def test_subject_that_is_not_utf8_keeps_its_bytes(originals, fleet, tmp_path, release, storage):
     source = start_release(originals, release, jetstream="limits { max_request_batch: 10 }")
-    target = OperatedCluster(fleet, 1).start()
+    target = JetStreamCluster(fleet, 1).start()
     async with jetstream_client(source) as old, target.client() as new:
         await old.create_stream("S", subjects=["s.>"], storage=storage)
         await old.client.send(b"PUB s.caf\xe9 1\r\nx\r\n")
@@ -283,7 +283,7 @@ async def test_large_messages_move_through_a_leafnode(originals, fleet, tmp_path
     originals.start("hub", f'leafnodes {{ listen: "{listen}" }}')
     config = originals.jetstream("site", "domain: site") + f'leafnodes {{ remotes: [{{ url: "nats://{listen}" }}] }}'
     originals.start("site", config, **{"executable": find_tool("nats-server-2.10")} if release == "2.10" else {})
-    target = OperatedCluster(fleet, 1).start()
+    target = JetStreamCluster(fleet, 1).start()
     async with jetstream_client(originals["site"]) as old, jetstream_client(originals["hub"]) as hub:
         for name, retention in (("S", "limits"), ("JOBS", "workqueue")):
             await old.create_stream(name, retention=retention)
@@ -318,7 +318,7 @@ async def test_all_accounts_move_in_one_run(originals, fleet, tmp_path):
 
 
 async def test_way_back_keeps_what_was_written_since(originals, fleet, tmp_path):
-    source, target = start_release(originals, "2.15"), OperatedCluster(fleet, 1).start()
+    source, target = start_release(originals, "2.15"), JetStreamCluster(fleet, 1).start()
     migrate = migration(source, fleet["n1"], tmp_path)
     async with jetstream_client(source) as old, target.client() as new:
         await fill_samples(old)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.operations.samples import fetch, sequences
 
@@ -15,7 +15,7 @@ def join_config(cluster):
 
 @pytest.mark.parametrize("kind", ["core", "jetstream", "routers"])
 async def test_clients_use_the_streams_of_nats_server(originals, fleet, kind):
-    cluster = OperatedCluster(originals).start()
+    cluster = JetStreamCluster(originals).start()
     await cluster.seed(num_replicas=3)
     config = (
         join_config(cluster)
@@ -51,7 +51,7 @@ async def test_clients_use_the_streams_of_nats_server(originals, fleet, kind):
 
 
 async def test_no_meta_group_forms_even_when_nats_server_is_down(originals, fleet):
-    cluster = OperatedCluster(originals).start()
+    cluster = JetStreamCluster(originals).start()
     await cluster.wait_healthy()
     for name in "abc":
         fleet.start(name, join_config(cluster) + fleet.jetstream(name), monitoring=True)

@@ -4,10 +4,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.dead_letters import create_streams, read_payloads, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.servers import find_natsfleet
 from tests.kit.tools import Tool
 from tests.operations.samples import start_release, url
@@ -34,7 +34,7 @@ def start_pair(fleet, *, hub, leaf):
 @pytest.fixture(params=["cluster", "leafnode", "domain"])
 async def site(request, fleet):
     if request.param == "cluster":
-        await OperatedCluster(fleet).start().wait_healthy()
+        await JetStreamCluster(fleet).start().wait_healthy()
         return Site(fleet["n2"], fleet["n1"])
     if request.param == "leafnode":
         hub, leaf = start_pair(fleet, hub=fleet.jetstream("hub", "domain: hub"), leaf="server_name: leaf")

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 
@@ -17,7 +17,7 @@ REQUESTS = 50
 
 @pytest.fixture
 async def cluster(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed("S", num_replicas=3)
     async with cluster.client() as js:
         await js.create_consumer("S", "C")
@@ -57,7 +57,7 @@ async def test_requests_reach_only_their_leader(cluster):
 
 
 async def test_requests_from_a_leafnode_reach_only_their_leader(fleet):
-    hub, cluster = fleet.addresses("hub")["hub"], OperatedCluster(fleet)
+    hub, cluster = fleet.addresses("hub")["hub"], JetStreamCluster(fleet)
     cluster.start("n1", more=f'leafnodes {{ listen: "{hub}" }}', jetstream="domain: hub")
     cluster.start("n2", "n3", jetstream="domain: hub")
     await cluster.seed("S", num_replicas=3)
@@ -98,7 +98,7 @@ async def test_subscriber_on_another_node_sees_claimed_requests(cluster, account
 
 
 async def test_stream_on_another_node_stores_claimed_requests(fleet):
-    cluster = OperatedCluster(fleet)
+    cluster = JetStreamCluster(fleet)
     for name in cluster.names:
         cluster.start(name, more=f"server_tags: [{name}]")
     await cluster.seed("S", placement={"tags": ["n1"]})

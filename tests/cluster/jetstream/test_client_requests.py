@@ -11,9 +11,9 @@ import trio
 
 from tests.cluster.jetstream.test_placement import wait_for_stream
 from tests.durability.format_7_state import PURGE, fill_bucket
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.rate_limits import numbered, receive_in_order
 from tests.kit.raw_client import raw_client
@@ -29,7 +29,7 @@ def start(fleet, more=""):
 
 @pytest.mark.parametrize("returns_to", ["n1", "n2"])
 async def test_open_pull_survives_a_reconnect(fleet, returns_to):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed("S", num_replicas=3)
     async with cluster.client("n3") as js:
         await js.create_consumer("S", "C", deliver_policy="new")
@@ -55,7 +55,7 @@ async def test_open_pull_survives_a_reconnect(fleet, returns_to):
 
 
 async def test_pinned_client_stays_pinned_through_a_step_down(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed("S", num_replicas=3)
     async with cluster.client() as js:
         await js.create_consumer("S", "C", priority_groups=["g"], priority_policy="pinned_client")
@@ -72,7 +72,7 @@ async def test_pinned_client_stays_pinned_through_a_step_down(fleet):
 
 
 async def test_direct_gets_are_answered_while_a_stream_moves_and_scales(fleet):
-    cluster = OperatedCluster(fleet)
+    cluster = JetStreamCluster(fleet)
     for name in cluster.names:
         cluster.start(name, more=f"server_tags: [{name}]")
     config = {"name": "S", "subjects": ["S.>"], "allow_direct": True}
@@ -89,7 +89,7 @@ async def test_direct_gets_are_answered_while_a_stream_moves_and_scales(fleet):
 
 
 async def test_leafnode_fails_no_publish_when_its_hub_node_stops(fleet):
-    cluster = OperatedCluster(fleet)
+    cluster = JetStreamCluster(fleet)
     hubs = fleet.addresses(*cluster.names)
     for name, address in hubs.items():
         cluster.start(name, more=f'leafnodes {{ listen: "{address}" }}')
@@ -106,7 +106,7 @@ async def test_leafnode_fails_no_publish_when_its_hub_node_stops(fleet):
 
 
 async def test_scale_down_drops_the_replica_of_a_node_in_lame_duck_mode(fleet):
-    cluster = OperatedCluster(fleet).start(more='lame_duck_grace_period: "100s"')
+    cluster = JetStreamCluster(fleet).start(more='lame_duck_grace_period: "100s"')
     await cluster.seed("S")
     async with cluster.client() as js:
         first = (await js.api("STREAM.INFO.S"))["cluster"]["leader"]
@@ -173,7 +173,7 @@ async def test_large_pull_waits_for_its_reader(fleet):
 
 @pytest.mark.parametrize(("history", "replicas"), [(1, 1), (2, 1), (1, 3)])
 async def test_listing_has_a_key_that_is_overwritten_before_its_delivery(fleet, history, replicas):
-    cluster = OperatedCluster(fleet, replicas).start()
+    cluster = JetStreamCluster(fleet, replicas).start()
     await cluster.wait_healthy()
     async with cluster.client() as js, raw_client(fleet["n1"]) as watcher:
         await js.create_stream_when_ready("S", max_msgs_per_subject=history, num_replicas=replicas)

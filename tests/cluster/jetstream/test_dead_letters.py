@@ -6,11 +6,11 @@ import subprocess
 import pytest
 import trio
 
-from tests.durability.operated import OperatedCluster
 from tests.durability.test_formats import unpack
 from tests.kit.dead_letters import CAUSES_KEY, TARGET_KEY, create_streams, read_payloads, read_stream, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import find_natsfleet
 from tests.kit.tools import Tool
@@ -128,7 +128,7 @@ async def test_invalid_settings_name_the_cause(js):
 
 async def test_dead_letters_need_a_finalized_upgrade(fleet):
     unpack("plain", fleet.folder)
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         config = {"ack_policy": "explicit", "metadata": {TARGET_KEY: "DEAD"}}

@@ -65,7 +65,7 @@ async def test_requests_are_answered_during_node_startup(tmp_path: Path) -> None
         async with raw_client(cluster.servers["n1"]) as raw, cluster.client("n2") as js, trio.open_nursery() as nursery:
             client = await raw.connect(headers=True, no_responders=True)
             await client.subscribe("_INBOX.asked.*", sid="1")
-            nursery.start_soon(cluster.start, "n3")
+            nursery.start_soon(cluster.start("n3").wait_listening)
             unanswered = set()
             while "n3" not in cluster.servers:
                 unanswered.add(reply := f"_INBOX.asked.{len(unanswered)}")

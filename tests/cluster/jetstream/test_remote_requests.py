@@ -7,9 +7,9 @@ import signal
 import pytest
 import trio
 
-from tests.durability.operated import RECOVERY_S
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import RECOVERY_S
 from tests.kit.monitoring import get
 from tests.topology.layouts import ACCOUNTS
 

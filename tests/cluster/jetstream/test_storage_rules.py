@@ -2,10 +2,9 @@
 
 import pytest
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JETSTREAM, jetstream_client
-from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.servers import ServerKind, running_server
 
 
@@ -30,7 +29,7 @@ async def test_account_fills_its_storage_exactly(storage, overhead, is_pipelined
 
 @pytest.mark.parametrize(("storage", "err_code"), [("file", 10047), ("memory", 10028)])
 async def test_update_cannot_reserve_more_than_a_peer_has(fleet, storage, err_code):
-    cluster, mebibyte = OperatedCluster(fleet), 2**20
+    cluster, mebibyte = JetStreamCluster(fleet), 2**20
     cluster.start("n1", "n2", jetstream="max_file: 100MB, max_mem: 100MB")
     cluster.start("n3", jetstream="max_file: 10MB, max_mem: 10MB")
     await cluster.wait_healthy()

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from services.monitor.console.endpoints import PAGES
-from tests.durability.operated import OperatedCluster
 from tests.kit import jwts
 from tests.kit.console import LOGIN, ConsoleClient, column, load_page, unused_link
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 from tests.topology.layouts import Operator
@@ -112,7 +112,7 @@ async def test_session_ends_with_its_connection(fleet):
 
 
 async def test_user_reads_and_changes_messages_and_keys(fleet):
-    cluster = OperatedCluster(fleet, 1).start(more=LOGIN)
+    cluster = JetStreamCluster(fleet, 1).start(more=LOGIN)
     await cluster.seed()
     console = await ConsoleClient(fleet["n1"]).log_in(user="app", password="app")
     async with cluster.client() as js:
@@ -151,7 +151,7 @@ async def test_user_reads_and_changes_messages_and_keys(fleet):
 
 
 async def test_only_a_system_user_closes_connections_and_drains_nodes(fleet):
-    cluster = OperatedCluster(fleet).start(more=LOGIN)
+    cluster = JetStreamCluster(fleet).start(more=LOGIN)
     await cluster.seed(num_replicas=3)
     app, system = [await ConsoleClient(fleet["n1"]).log_in(user=name, password=name) for name in ("app", "sys")]
 
@@ -244,7 +244,7 @@ async def test_sessions_are_limited_per_user_and_per_account(fleet):
 
 async def test_required_login_hides_everything_and_shows_a_tenant_only_its_account(fleet):
     options = 'fleet { console { require_login: true, trusted_proxies: "127.0.0.1", scrapers: "192.0.2.0/24" } }'
-    cluster = OperatedCluster(fleet, 1).start(more=options)
+    cluster = JetStreamCluster(fleet, 1).start(more=options)
     server = fleet["n1"]
 
     async def fetch(path, console=None, ip="198.51.100.1"):

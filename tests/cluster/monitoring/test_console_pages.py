@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 from urllib.parse import parse_qsl
 
 from services.shared.telemetry.release import PRODUCT_VERSION
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.console import column, load_page, problems, until_problem
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.mqtt import mqtt_block
 from tests.kit.raw_client import raw_client
@@ -22,7 +22,7 @@ def list_links(value):
 
 
 async def test_lists_are_searched_sorted_and_paged_across_nodes(fleet):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     names, server = [f"S{number:02}" for number in range(60)], fleet["n1"]
     async with cluster.client() as js, AsyncExitStack() as stack:
@@ -119,7 +119,7 @@ async def test_failing_logins_of_all_routers_are_a_problem(fleet):
 
 
 async def test_silent_source_is_a_problem_and_a_json_log_line(fleet):
-    cluster = OperatedCluster(fleet, 1).start(more="fleet { log_format: json }", jetstream="key: secret")
+    cluster = JetStreamCluster(fleet, 1).start(more="fleet { log_format: json }", jetstream="key: secret")
     async with cluster.client() as js:
         await js.create_stream("COPY", sources=[{"name": "GONE"}])
     assert (await until_problem(fleet["n1"], "SourceSilent"))["title"] == "Stream APP > COPY receives nothing from GONE"

@@ -7,10 +7,10 @@ import ssl
 import pytest
 import trio
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.console import problems, until_problem
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 from tests.kit.tools import Tool
@@ -64,14 +64,14 @@ async def test_refusals_and_losses_name_their_cause_and_their_object(fleet, dial
 
 
 async def test_source_that_resumes_after_removed_messages_counts_them(fleet):
-    cluster = OperatedCluster(fleet)
+    cluster = JetStreamCluster(fleet)
     for name in cluster.names:
         cluster.start(name, more=f"server_tags: [{name}]")
     await cluster.seed(max_msgs=20, placement={"tags": ["n1"]})
     async with cluster.client() as js:
         await js.api("STREAM.CREATE.COPY", name="COPY", sources=[{"name": "ORDERS"}], placement={"tags": ["n3"]})
         await js.wait_for_messages("COPY", 20)
-        cluster.stop("n3")
+        await cluster.stop("n3")
         for _ in range(30):
             await js.publish("ORDERS.new")
         await cluster.start("n3", more="server_tags: [n3]").wait_healthy()
@@ -128,9 +128,9 @@ async def test_probes_of_a_tls_port_are_no_problem_but_failing_handshakes_are(fl
 
 
 async def test_status_answers_while_a_node_hangs_and_a_stop_is_not_critical(fleet, tmp_path):
-    cluster = OperatedCluster(fleet).start("n1", more=f'fleet {{ data_dir: "{tmp_path}/data" }}').start("n2")
+    cluster = JetStreamCluster(fleet).start("n1", more=f'fleet {{ data_dir: "{tmp_path}/data" }}').start("n2")
     await cluster.start("n3", more="server_tags: [third]").seed(placement={"tags": ["third"]})
-    cluster.stop("n3")
+    await cluster.stop("n3")
     async with cluster.client() as js:
         await js.expect_api_error("CONSUMER.CREATE.ORDERS.C", 10023, stream_name="ORDERS", config={"name": "C"})
 

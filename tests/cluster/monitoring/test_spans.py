@@ -9,9 +9,9 @@ import pytest
 import yaml
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.ports import free_ports
 from tests.kit.tools import find_tool
 
@@ -93,7 +93,7 @@ def endpoint(request, receiver, tmp_path):
 
 
 async def test_message_is_received_routed_stored_and_delivered(fleet, receiver, endpoint):
-    cluster = OperatedCluster(fleet)
+    cluster = JetStreamCluster(fleet)
     for name in cluster.names:
         cluster.start(name, more=f'server_tags: [{name}], fleet {{ otlp {{ endpoint: "{endpoint}" }} }}')
     await cluster.seed(placement={"tags": ["n2"]}, max_msg_size=500)
@@ -119,7 +119,7 @@ async def test_message_is_received_routed_stored_and_delivered(fleet, receiver, 
 
 async def test_sample_follows_the_trace_id(fleet, receiver):
     otlp = f'endpoint: "{receiver.url}", sampling: "10%", headers {{ Authorization: "Bearer x" }}'
-    cluster = OperatedCluster(fleet, 1).start(more=f"fleet {{ otlp {{ {otlp} }} }}")
+    cluster = JetStreamCluster(fleet, 1).start(more=f"fleet {{ otlp {{ {otlp} }} }}")
     await cluster.seed()
     async with cluster.client() as js:
         for number in range(1, 101):
@@ -129,7 +129,7 @@ async def test_sample_follows_the_trace_id(fleet, receiver):
 
 
 async def test_collector_that_is_down_is_logged(fleet):
-    cluster = OperatedCluster(fleet, 1).start(
+    cluster = JetStreamCluster(fleet, 1).start(
         more=f'fleet {{ otlp {{ endpoint: "http://127.0.0.1:{free_ports(1)[0]}" }} }}'
     )
     await cluster.seed()

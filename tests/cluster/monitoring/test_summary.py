@@ -2,8 +2,8 @@
 
 import time
 
-from tests.durability.operated import OperatedCluster
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 
@@ -36,7 +36,7 @@ def is_settled(summary):
 
 async def test_summary_of_a_cluster_before_and_after_a_node_stops(fleet):
     began_ms = int(time.time()) * 1000
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     async with cluster.client() as js:
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=1)
@@ -102,7 +102,7 @@ async def test_summary_of_a_cluster_before_and_after_a_node_stops(fleet):
     }
 
     stopped = "n3" if leaders["COPY"] != "n3" else "n1"
-    cluster.stop(stopped)
+    await cluster.stop(stopped)
     missing = {"id": stopped, "name": stopped, "error": "missing"}
     summary = await summary_when(
         fleet["n2"],

@@ -66,7 +66,8 @@ class _Batch:
                 elif at % 3 == 0:
                     await trio.sleep_until(self._calm_at_s)
                 await self._for_each(lambda seed, at=at: self._step(seed, at))
-        await self._cluster.start(*self._list_down())
+        if down := self._list_down():
+            await self._cluster.start(*down)
         await self._for_each(self._check)
 
     async def _for_each(self, action: Callable[[int], Awaitable[None]]) -> None:

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.faults.planned.clients import running_clients
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.ports import free_ports
 
 STREAMS = {
@@ -35,7 +35,7 @@ class Events:
         names = [f"n{number}" for number in range(1, 5)]
         self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(4), strict=True)}
         options = {name: {"listen": address} for name, address in self.addresses.items()}
-        self.cluster, self.fleet = OperatedCluster(fleet, len(names), options=options), fleet
+        self.cluster, self.fleet = JetStreamCluster(fleet, len(names), options=options), fleet
 
     async def start(self):
         await self.cluster.start(more=LAME_DUCK).wait_healthy()

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.durability.operated import OperatedCluster
 from tests.kit import jwts
 from tests.kit.console import problems, until_problem
 from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.mqtt import mqtt_block
 from tests.kit.restricted_reads import users
@@ -136,7 +136,7 @@ async def test_names_never_become_paths(fleet, commands, js):
 
 @pytest.mark.parametrize("place", ["directory", "s3"])
 async def test_killed_backup_resumes_and_restores_a_cluster_onto_empty_nodes(request, fleet, tmp_path, place):
-    cluster, names = OperatedCluster(fleet), ["LARGE", "JOBS", "MEMORY"]
+    cluster, names = JetStreamCluster(fleet), ["LARGE", "JOBS", "MEMORY"]
     await cluster.start(more="fleet { backup_grant: restore }").wait_healthy()
     s3 = request.getfixturevalue("s3") if place == "s3" else None
     location = f"s3://{BUCKET}/{tmp_path.name}" if s3 else "backup"
@@ -180,7 +180,7 @@ async def test_killed_backup_resumes_and_restores_a_cluster_onto_empty_nodes(req
 
 
 async def test_offline_stream_keeps_its_previous_copy_and_fails_the_run(fleet, tmp_path):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("SAFE", num_replicas=3)
@@ -189,7 +189,7 @@ async def test_offline_stream_keeps_its_previous_copy_and_fails_the_run(fleet, t
     other = next(name for name in cluster.names if name != host)
     commands = Commands(tmp_path, fleet[other])
     await commands.run("backup")
-    cluster.stop(host)
+    await cluster.stop(host)
     async with cluster.client(other) as js:
         await js.wait_for_stream_interest("SAFE.a")
         await js.publish("SAFE.a")
@@ -296,7 +296,7 @@ async def test_commands_of_the_how_to(fleet, s3, tmp_path):
 
 
 async def test_age_of_the_last_backup_is_a_metric_and_a_problem(fleet, tmp_path):
-    cluster = OperatedCluster(fleet).start(more='fleet { backup_interval: "1s" }')
+    cluster = JetStreamCluster(fleet).start(more='fleet { backup_interval: "1s" }')
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("S", num_replicas=3)
@@ -304,7 +304,7 @@ async def test_age_of_the_last_backup_is_a_metric_and_a_problem(fleet, tmp_path)
     assert problem["account"] == "APP" and "no backup" in problem["cause"]
     assert "natsfleet_backup_age_seconds{" not in (await get(fleet["n3"], "/metrics")).text
     await Commands(tmp_path, fleet["n1"]).run("backup")
-    cluster.stop(*cluster.names)
+    await cluster.stop(*cluster.names)
     await cluster.start(more='fleet { backup_interval: "1h" }').wait_healthy()
     metrics = (await get(fleet["n3"], "/metrics")).text
     labels = '{account="APP",account_id="APP"}'

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from services.shared.backup.plans import name_replacement
-from tests.durability.operated import OperatedCluster
 from tests.durability.test_formats import unpack
 from tests.kit.dead_letters import create_streams, read_payloads, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.small_disks import small_disk
 from tests.operations.backup.commands import Commands, flip_bit, publish_random
 from tests.operations.samples import HOUR_NS, contents, fetch, sequences
@@ -212,7 +212,7 @@ async def test_replacement_that_does_not_fit_beside_the_live_stream_needs_a_flag
 @pytest.mark.parametrize("count", [1, 3])
 async def test_live_stream_serves_until_its_replacement_is_swapped_in(fleet, tmp_path, count):
     """The restore is killed, and the nodes restart, while the replacement is half full."""
-    cluster = OperatedCluster(fleet, count).start()
+    cluster = JetStreamCluster(fleet, count).start()
     await cluster.wait_healthy()
     commands, staged = Commands(tmp_path, fleet["n1"]), name_replacement("S")
     async with cluster.client() as js:
@@ -246,12 +246,12 @@ async def test_live_stream_serves_until_its_replacement_is_swapped_in(fleet, tmp
             await js.ack(message)
             assert b"Nats-Stream: S\r\n" in (await js.request("$JS.API.DIRECT.GET.S", b'{"seq":61}')).header
             await js.expect_api_error(f"STREAM.INFO.{staged}", 10059)
-        cluster.stop(*cluster.names)
+        await cluster.stop(*cluster.names)
         await cluster.start().wait_healthy()
 
 
 async def test_stream_on_a_lost_node_is_replaced(fleet, tmp_path):
-    cluster = OperatedCluster(fleet).start()
+    cluster = JetStreamCluster(fleet).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready("FIRST", num_replicas=3)
@@ -259,7 +259,7 @@ async def test_stream_on_a_lost_node_is_replaced(fleet, tmp_path):
         await js.publish("S.a", b"saved")
     other = next(name for name in cluster.names if name != host)
     await (commands := Commands(tmp_path, fleet[other])).run("backup")
-    cluster.stop(host)
+    await cluster.stop(host)
     assert "S exists but does not answer" in (await commands.run("restore", "--replace"))["text"]
     await cluster.start(host).wait_healthy()
     async with cluster.client(host) as js:
@@ -413,7 +413,7 @@ async def test_swap_needs_the_permission_to_delete(fleet, tmp_path):
 
 async def test_replace_deletes_first_until_the_upgrade_is_finalized(fleet, tmp_path):
     unpack("plain", fleet.folder, 5)
-    cluster = OperatedCluster(fleet, 1).start()
+    cluster = JetStreamCluster(fleet, 1).start()
     await cluster.wait_healthy()
     commands = Commands(tmp_path, fleet["n1"])
     async with cluster.client() as js:

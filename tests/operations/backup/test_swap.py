@@ -8,8 +8,8 @@ from msgspec.json import encode
 
 from services.shared.backup.plans import STAGING_HEADER, Staging
 from services.shared.wire.jetstream_values import STAGED_KEY
-from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.jetstream import JetStreamClient, header_block, jetstream_client
+from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.planted_errors import PlantedErrors
 from tests.kit.ports import free_ports
 from tests.operations.backup.commands import Commands
@@ -17,7 +17,7 @@ from tests.operations.backup.commands import Commands
 
 @pytest.mark.parametrize("count", [1, 3])
 async def test_swap_fails_no_publish(fleet, tmp_path, count):
-    cluster, hub = OperatedCluster(fleet, count), f"127.0.0.1:{free_ports(1)[0]}"
+    cluster, hub = JetStreamCluster(fleet, count), f"127.0.0.1:{free_ports(1)[0]}"
     for name in cluster.names:
         cluster.start(name, more=f'leafnodes {{ listen: "{hub}" }}' if name == "n1" else "")
     await cluster.wait_healthy()

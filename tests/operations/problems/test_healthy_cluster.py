@@ -12,9 +12,9 @@ import nats.errors
 import pytest
 from nats.js.api import ConsumerConfig
 
-from tests.durability.operated import OperatedCluster
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually_in_asyncio, rate_limited_count
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.ports import free_ports
 from tests.kit.prometheus import running_prometheus
 from tests.kit.small_disks import small_disk
@@ -145,7 +145,7 @@ def test_healthy_cluster_raises_nothing(fleet, disks, tmp_path):
     ports = free_ports(6)
     clients, monitors = ports[:3], dict(zip(NODES, ports[3:], strict=True))
     options = {name: {"listen": f"127.0.0.1:{port}"} for name, port in zip(NODES, clients, strict=True)}
-    cluster = OperatedCluster(fleet, options=options)
+    cluster = JetStreamCluster(fleet, options=options)
     for name, port in monitors.items():
         cluster.start(name, more=f'http: "127.0.0.1:{port}", lame_duck_duration: "30s", lame_duck_grace_period: "2s"')
     with running_prometheus(tmp_path / "prometheus", monitors.values()) as prometheus:
