@@ -29,6 +29,7 @@ from tests.kit.warm_starts import REPOSITORY, warm_starts
 
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
+LOG_TIMEOUT_S = 5.0
 POLL_S = 0.003
 FREE_PORT = "127.0.0.1:-1"
 
@@ -187,8 +188,24 @@ class Server:
         return port
 
     def log_text(self) -> str:
-        """Return everything that the server has written to stdout and stderr."""
+        """Return the server's stdout and stderr, with every line that one of its processes has logged so far.
+
+        A role may log an event after it has answered the client. Wait for such a line with `eventually`.
+        """
+        if self.kind is ServerKind.NATSFLEET and self.is_ready:
+            self._wait_for_log_writer()
         return self._log_path.read_text(errors="replace")
+
+    def _wait_for_log_writer(self) -> None:
+        """Wait until the supervisor is idle, stopped or gone.
+
+        A role logs a line by writing it to its control channel, and that write wakes the supervisor. The supervisor
+        has one thread, which goes back to sleep only when it has copied the lines of all channels to the log. A
+        supervisor that stays busy, for example with a flood of traces, is not waited for beyond a time limit.
+        """
+        deadline = time.monotonic() + LOG_TIMEOUT_S
+        while _is_busy(self.pid) and time.monotonic() < deadline:
+            time.sleep(POLL_S)
 
     @property
     def is_ready(self) -> bool:
@@ -300,9 +317,21 @@ def _is_in_session(pid: int, session: int) -> bool:
 
 def _has_exited(pid: int) -> bool:
     """A process is a zombie once its main thread has ended, but it holds its ports and locks until the last one has."""
-    fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+    fields = _read_status(pid)
     state, threads = fields[0], int(fields[17])
     return state in "ZX" and threads <= 1
+
+
+def _is_busy(pid: int) -> bool:
+    """Return whether a process is running, or is waiting for a core or for the disk."""
+    with suppress(ProcessLookupError, FileNotFoundError):
+        return _read_status(pid)[0] in "RD"
+    return False
+
+
+def _read_status(pid: int) -> list[str]:
+    """Return the fields of `/proc/PID/stat` that follow the name."""
+    return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
 
 
 def start_server(kind: ServerKind, *, config: str = "", **options: Any) -> Server:
