@@ -77,6 +77,7 @@ class JetStreamCluster:
     ) -> None:
         self.fleet = fleet
         self.networks = networks
+        self.user = settings.user
         self._settings = settings
         self._options = options or {}
         hosts = {name: networks.address(name) if networks else fleet.host(name) for name in node_names(count)}
@@ -180,11 +181,11 @@ class JetStreamCluster:
         """Connect a JetStream client to a node."""
         server = self.fleet.servers[name]
         await self.wait_listening(name)
-        async with jetstream_client(server, user or self._settings.user) as js:
+        async with jetstream_client(server, user or self.user) as js:
             yield js
 
     async def wait_healthy(self) -> None:
-        """Wait until `/healthz` is ok on every running server of the deployment."""
+        """Wait until `/healthz` is ok on every running server of the deployment. They need monitoring ports."""
         errors = {}
 
         async def is_healthy() -> bool:

@@ -8,22 +8,22 @@ from pathlib import Path
 import trio
 
 from tests.kit.eventually import eventually
-from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, JetStreamCluster, jetstream_cluster
 from tests.kit.monitoring import get
 
 NODES = ("n1", "n2", "n3")
 DESCRIPTION = "<a & b> \u2028 é"
 
 
-async def test_reads_include_every_acknowledged_write(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path, tags={name: name for name in NODES}) as cluster, cluster.client("n1") as js:
+async def test_reads_include_every_acknowledged_write(shared_cluster: JetStreamCluster) -> None:
+    async with shared_cluster.client("n1") as js:
         for name in NODES:
             await js.create_stream(name, placement={"tags": [name]}, description=DESCRIPTION)
             assert (await js.api("STREAM.NAMES", subject=f"{name}.a"))["streams"] == [name]
             await js.wait_for_stream_interest(f"{name}.a")
 
         async def keep_a_batch_in_flight() -> None:
-            async with cluster.client("n2") as other:
+            async with shared_cluster.client("n2") as other:
                 while True:
                     await other.api("INFO")
 

@@ -54,10 +54,9 @@ async def test_open_pull_survives_a_reconnect(fleet, returns_to):
         assert (message.payload, message.reply.split(".")[-5]) == (b"job", "1")
 
 
-async def test_pinned_client_stays_pinned_through_a_step_down(fleet):
-    cluster = JetStreamCluster(fleet).start()
-    await cluster.seed("S", num_replicas=3)
-    async with cluster.client() as js:
+async def test_pinned_client_stays_pinned_through_a_step_down(shared_cluster):
+    await shared_cluster.seed("S", num_replicas=3)
+    async with shared_cluster.client() as js:
         await js.create_consumer("S", "C", priority_groups=["g"], priority_policy="pinned_client")
         await js.pull("S", "C", {"group": "g"})
         pin = re.search(r"Nats-Pin-Id: (\w+)", (await js.next_delivery()).header.decode())[1]
@@ -71,13 +70,10 @@ async def test_pinned_client_stays_pinned_through_a_step_down(fleet):
         assert (await js.next_delivery()).payload == b"order 2"
 
 
-async def test_direct_gets_are_answered_while_a_stream_moves_and_scales(fleet):
-    cluster = JetStreamCluster(fleet)
-    for name in cluster.names:
-        cluster.start(name, more=f"server_tags: [{name}]")
+async def test_direct_gets_are_answered_while_a_stream_moves_and_scales(shared_cluster):
     config = {"name": "S", "subjects": ["S.>"], "allow_direct": True}
-    await cluster.seed("S", allow_direct=True)
-    async with cluster.client() as js, cluster.client("n2") as reader:
+    await shared_cluster.seed("S", allow_direct=True)
+    async with shared_cluster.client() as js, shared_cluster.client("n2") as reader:
         for change in [{"placement": {"tags": [name]}} for name in ("n1", "n2", "n3")] + [{}, {"num_replicas": 3}, {}]:
             await js.api("STREAM.UPDATE.S", **config, **change)
             while True:

@@ -4,7 +4,6 @@ import json
 
 from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
 from services.shared.engine.native import S2Session
-from tests.kit.jetstream_clusters import jetstream_cluster
 
 MESSAGES = 200_000
 CHUNK_BYTES = 512 << 10
@@ -53,10 +52,9 @@ async def restore(js, archive):
     return (await js.client.expect_message(within_s=90)).json()
 
 
-async def test_consumer_with_many_unacknowledged_messages_is_restored(tmp_path):
+async def test_consumer_with_many_unacknowledged_messages_is_restored(shared_cluster):
     archive = build_archive()
-    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
-        await cluster.wait_for_all_peers()
+    async with shared_cluster.client("n1") as js:
         restored = await restore(js, archive)
         assert restored.get("state", restored).get("messages") == 180_000, restored
         info = await js.api("CONSUMER.INFO.S.C")
@@ -80,11 +78,10 @@ def encode_consumer(number):
     return json.dumps({"config": config, "state": state}).encode()
 
 
-async def test_many_consumers_are_restored_side_by_side_or_not_at_all(tmp_path):
+async def test_many_consumers_are_restored_side_by_side_or_not_at_all(shared_cluster):
     subjects = [f"S.{number}.{key}" for number in range(200) for key in range(4)]
     consumers = {f"C{number}": encode_consumer(number) for number in range(200)}
-    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
-        await cluster.wait_for_all_peers()
+    async with shared_cluster.client("n1") as js:
         invalid = json.dumps({"config": {"durable_name": "C99", "ack_policy": 5}, "state": {}}).encode()
         assert "error" in await restore(js, encode_archive(consumers | {"C99": invalid}, subjects))
         assert (await js.api("STREAM.NAMES"))["total"] == 0

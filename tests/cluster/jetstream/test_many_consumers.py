@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 from services.shared.process.batches import PAGE_SIZE
-from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.jetstream_clusters import JetStreamCluster
 
 HOUR_NS = 3600 * 10**9
 NAMES = [f"C{number:04}" for number in range(2 * PAGE_SIZE)]
 
 
-async def test_new_leader_serves_every_consumer(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+async def test_new_leader_serves_every_consumer(shared_cluster: JetStreamCluster) -> None:
+    async with shared_cluster.client("n1") as js:
         await js.create_stream("S", num_replicas=3, retention="workqueue", max_consumers=len(NAMES))
-        await cluster.transfer_leadership("S", to="n2", via="n1")
+        await shared_cluster.transfer_leadership("S", to="n2", via="n1")
         for name in NAMES:
             config = {"durable_name": name, "ack_policy": "explicit", "filter_subject": f"S.{name}"}
             body = json.dumps({"stream_name": "S", "config": config}).encode()
             await js.send(f"$JS.API.CONSUMER.CREATE.S.{name}", body)
         for _ in NAMES:
             assert "error" not in (await js.client.expect_message(within_s=60)).json()
-        await cluster.transfer_leadership("S", to="n1", via="n1")
+        await shared_cluster.transfer_leadership("S", to="n1", via="n1")
 
         assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == NAMES
         page = await js.api("CONSUMER.LIST.S", offset=len(NAMES) - 2)
@@ -41,15 +40,15 @@ async def test_new_leader_serves_every_consumer(tmp_path: Path) -> None:
         assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == [*NAMES[1:-1], "NEW"]
 
 
-async def test_new_consumer_limits_are_checked_wherever_the_stream_is_led(tmp_path):
-    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+async def test_new_consumer_limits_are_checked_wherever_the_stream_is_led(shared_cluster):
+    async with shared_cluster.client("n1") as js:
         stream = {"name": "S", "subjects": ["S.>"], "num_replicas": 3}
         await js.create_stream("S", num_replicas=3)
         await js.create_consumer("S", "pending", max_ack_pending=6)
         await js.create_consumer("S", "within", max_ack_pending=5, inactive_threshold=HOUR_NS)
         await js.create_consumer("S", "idle", max_ack_pending=1, inactive_threshold=2 * HOUR_NS)
-        for leader in cluster.names:
-            await cluster.transfer_leadership("S", to=leader, via="n1")
+        for leader in shared_cluster.names:
+            await shared_cluster.transfer_leadership("S", to=leader, via="n1")
             limits = {"max_ack_pending": 5, "inactive_threshold": HOUR_NS}
             description = await js.expect_api_error("STREAM.UPDATE.S", 10069, **stream, consumer_limits=limits)
             assert description == "change to limits violates consumers: idle, pending"

@@ -11,7 +11,7 @@ import trio
 
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, JetStreamCluster, jetstream_cluster
 from tests.kit.system_client import system_client
 
 ACCOUNTS = """
@@ -47,8 +47,8 @@ async def wait_for_stream(
     return await eventually(poll, within_s=CONVERGE_TIMEOUT_S, what=f"{stream} to reach the expected state")
 
 
-async def test_placement_tags_select_nodes(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path, tags=TAGS) as cluster, cluster.client("n1") as js:
+async def test_placement_tags_select_nodes(shared_cluster: JetStreamCluster) -> None:
+    async with shared_cluster.client("n1") as js:
         created = await js.create_stream("ONE", placement={"tags": ["AZ:2"]})
         assert created["cluster"] == {"name": "C1", "leader": "n2"}
         for _ in range(3):
@@ -124,13 +124,13 @@ async def test_leader_that_leaves_the_group_records_its_deliveries(tmp_path: Pat
         await check_next_leader("ONE", leader)
 
 
-async def test_requests_are_answered_while_the_leader_leaves_the_group(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path, tags=TAGS) as cluster, cluster.client("n1") as js:
+async def test_requests_are_answered_while_the_leader_leaves_the_group(shared_cluster: JetStreamCluster) -> None:
+    async with shared_cluster.client("n1") as js:
         await js.create_stream("S", placement={"tags": ["az:1"]})
         await js.create_consumer("S", "C")
 
         async def keep_asking(name: str) -> None:
-            async with cluster.client(name) as observer:
+            async with shared_cluster.client(name) as observer:
                 while True:
                     await observer.api("CONSUMER.INFO.S.C")
 
@@ -139,7 +139,7 @@ async def test_requests_are_answered_while_the_leader_leaves_the_group(tmp_path:
             await wait_for_stream(js, "S", lambda info: is_settled(info) and get_peer_names(info) == {f"n{number}"})
 
         async with trio.open_nursery() as nursery:
-            for name in cluster.names:
+            for name in shared_cluster.names:
                 nursery.start_soon(keep_asking, name)
             for number in [2, 3, 1] * 10:
                 await move_to(number)

@@ -297,12 +297,12 @@ async def test_streams_return_after_empty_nodes_have_formed_a_meta_group(tmp_pat
             await js.wait_for_messages("S", 3, within_s=60)
 
 
-async def test_repeated_step_downs_reach_every_replica(tmp_path):
-    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+async def test_repeated_step_downs_reach_every_replica(shared_cluster):
+    async with shared_cluster.client("n1") as js:
         await js.create_stream_when_ready("S", num_replicas=3)
-        leaders = [await cluster.wait_for_new_leader("S", via="n1", excluding=())]
+        leaders = [await shared_cluster.wait_for_new_leader("S", via="n1", excluding=())]
         while len(set(leaders)) < 3:
             assert len(leaders) < 8, leaders
-            await cluster.wait_caught_up("S", via="n1")
+            await shared_cluster.wait_caught_up("S", via="n1")
             await js.api("STREAM.LEADER.STEPDOWN.S")
-            leaders.append(await cluster.wait_for_new_leader("S", via="n1", excluding=leaders[-1:]))
+            leaders.append(await shared_cluster.wait_for_new_leader("S", via="n1", excluding=leaders[-1:]))

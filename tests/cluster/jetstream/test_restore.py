@@ -9,12 +9,12 @@ import pytest
 from tests.cluster.jetstream.test_large_positions import encode_archive, encode_consumer, upload_archive
 from tests.conformance.jetstream.test_snapshots import restore, take_snapshot
 from tests.kit.eventually import eventually
-from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.monitoring import get
 
 
-async def test_restore_changes_replica_count(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+async def test_restore_changes_replica_count(shared_cluster: JetStreamCluster) -> None:
+    async with shared_cluster.client("n1") as js:
         await js.create_stream_when_ready("THREE", num_replicas=3)
         await js.create_consumer("THREE", "C", num_replicas=3)
         assert (await js.publish("THREE.a"))["seq"] == 1
