@@ -5,6 +5,7 @@ import subprocess
 from itertools import product
 
 import pytest
+import trio
 
 from services.shared.files.atomic_write import read_checksummed
 from services.shared.telemetry.release import STORE_FORMAT_MAX
@@ -23,12 +24,25 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.key_order import ORDER_KEY, create_ordered, take_available
+from tests.kit.power_loss import PowerLossSimulator
 from tests.kit.servers import ServerKind, expect_start_failure, running_server
 from tests.kit.tools import Tool
 
 
 def unpack(name, folder, version=1):
     subprocess.run(["tar", "-xf", archive_path(version), "-C", folder, "--strip-components=1", name], check=True)
+
+
+async def check_format_2_state(cluster):
+    """Most of these checks wait a second for a timer. Each has its own streams, so they run side by side."""
+
+    async def run(check, place):
+        async with cluster.client() as js:
+            await check(js, place)
+
+    async with trio.open_nursery() as nursery:
+        for check, place in product(CHECKS, PLACES):
+            nursery.start_soon(run, check, place)
 
 
 @pytest.mark.parametrize(
@@ -47,8 +61,8 @@ async def test_store_opens(fleet, version, name):
         expected = [*(b"order %d" % number for number in range(3, 21)), b"after 20"]
         assert [(await js.next_delivery()).payload for _ in expected] == expected
         assert (await js.publish("ORDERS.new"))["seq"] == 22
-        for check, place in product(CHECKS if version >= 2 else (), PLACES):
-            await check(js, place)
+        if version >= 2:
+            await check_format_2_state(cluster)
         for place in PLACES if version >= 5 else ():
             await check_order(js, place)
         if version >= 6 and not jetstream:
@@ -121,18 +135,22 @@ async def test_key_order_waits_for_format_5(fleet, tmp_path):
 
 
 async def test_sync_intervals_wait_for_format_8(fleet):
+    """Until then, a stream that asks for asynchronous writes is synced before each acknowledgement."""
     unpack("plain", fleet.folder, 7)
-    cluster = JetStreamCluster(fleet, 1).start()
-    await cluster.wait_healthy()
+    cluster = JetStreamCluster(fleet, 1)
+    cluster.power["n1"] = PowerLossSimulator(cluster.store("n1"))
+    await cluster.start().wait_healthy()
     async with cluster.client() as js:
         relaxed = {"name": "S", "metadata": {"natsfleet.sync_interval": "1s"}}
         assert "stored format 8 is required" in await js.expect_api_error("STREAM.CREATE.S", 10185, **relaxed)
         await js.create_stream("ASYNC", persist_mode="async")
-        await js.publish("ASYNC.a")
-    fleet.kill("n1")
+        for seq in range(1, 51):
+            assert (await js.publish("ASYNC.a"))["seq"] == seq
+        await cluster.kill("n1")
+    cluster.power["n1"].cut_power()
     await cluster.start().wait_healthy()
     async with cluster.client() as js:
-        assert (await js.state("ASYNC"))["messages"] == 1
+        assert (await js.state("ASYNC"))["messages"] == 50
 
 
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):
