@@ -6,6 +6,9 @@ import pytest
 
 from tests.kit.jetstream_clusters import JetStreamCluster
 
+# A tmpfs cannot drop a file from the page cache.
+pytestmark = pytest.mark.disk
+
 MESSAGES = 96
 """Enough to fill two blocks of a stream with `MAX_BYTES`."""
 MAX_BYTES = 16 << 20

@@ -17,6 +17,9 @@ from tests.kit.eventually import eventually
 from tests.kit.file_systems import FileSystem, as_image_layer, new_file_system
 from tests.kit.jetstream_clusters import JetStreamCluster
 
+# These tests depend on how a real file system numbers and protects its files, and a store on a tmpfs draws a warning.
+pytestmark = pytest.mark.disk
+
 
 def complaints(cluster: JetStreamCluster, name: str = "n1") -> list[str]:
     """Return the errors in a node's log, and its warnings about the store."""
