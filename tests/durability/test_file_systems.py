@@ -17,7 +17,7 @@ from tests.kit.eventually import eventually
 from tests.kit.file_systems import FileSystem, as_image_layer, new_file_system
 from tests.kit.jetstream_clusters import JetStreamCluster
 
-# These tests depend on how a real file system numbers and protects its files, and a store on a tmpfs draws a warning.
+# A tmpfs numbers and protects its files differently from the file systems that these tests are about.
 pytestmark = pytest.mark.disk
 
 
