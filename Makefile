@@ -133,33 +133,10 @@ test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHO
 	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
 
 oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --count 5000 --jobs 2
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.placement --count 1000 --jobs 8
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.events
-	$(BIN)/python -m tests.operations.generated_migrations --count 200
+	@exec $(BIN)/python .ci/run_steps.py .ci/oracle.toml $(if $(FRESH),--fresh) $(STEPS)
 
 faults: check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or key_order or schedule or sync_intervals or test_repair or test_catch_up"
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -o faulthandler_timeout=0 tests/cluster/mqtt/test_shared_subscriptions.py -k killed_worker
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/topology -k "lab- or test_lab"
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or healthy_cluster or under_writes or any_step or memory_streams_are_full"
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 3 --dist worksteal -m "long and not real" tests
-	$(BIN)/python -m pytest -q -n 2 -rP -o faulthandler_timeout=0 tests/operations/previous_release.py
-	$(BIN)/python -m tests.faults.planned
-	$(BIN)/python -m tests.faults.next_job --kills 100
-	$(BIN)/python -m tests.faults.history --faults 500 --jobs 6
-	$(BIN)/python -m tests.differential.jetstream.restores --count 2000 --jobs 8
-	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
-	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
-	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --intervals 1 --runs 10000
-	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --consumers 1 --damage 1 --runs $$(($(CYCLES) * 100))
-	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --consumers 1 --ordered 1 --runs $$(($(CYCLES) * 100))
-	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --replay 1 --runs $$(($(CYCLES) * 1000))
+	@CYCLES=$(CYCLES) exec $(BIN)/python .ci/run_steps.py .ci/faults.toml $(if $(FRESH),--fresh) $(STEPS)
 
 fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node and the engine. FUZZ_SECONDS=300 is the time per target
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS)
