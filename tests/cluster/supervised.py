@@ -9,13 +9,13 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
 from services.shared.process.readiness import ReadinessRecord, read_records
+from tests.kit.eventually import eventually_blocking
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_SECONDS = 10.0
@@ -34,16 +34,12 @@ def eventually(
     condition: Callable[[], T], *, seconds: float = DEADLINE_SECONDS, what: Callable[[], str] | None = None
 ) -> T:
     """Poll `condition` and return its first truthy value. Fail on timeout."""
-    deadline = time.monotonic() + seconds
-    pause = 0.001
-    while True:
-        value = condition()
-        if value:
-            return value
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {seconds} s: {what() if what else condition}")
-        time.sleep(pause)
-        pause = min(pause * 2, 0.02)
+    return eventually_blocking(
+        condition,
+        within_s=seconds,
+        poll_s=0.01,
+        error=lambda: AssertionError(f"not within {seconds} s: {what() if what else condition}"),
+    )
 
 
 class SupervisedNode:

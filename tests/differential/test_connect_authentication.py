@@ -31,6 +31,7 @@ from services.shared.config.options.node import Options
 from services.shared.identity import nkeys
 from services.shared.identity.nkeys import KeyKind
 from services.shared.identity.passwords import matches_bcrypt
+from tests.kit.eventually import eventually_blocking
 
 SEED = nkeys.generate(KeyKind.USER, entropy=bytes(range(32)))
 NKEY = nkeys.public_key(SEED)
@@ -163,13 +164,13 @@ def run_nats_server(text: str, directory: Path) -> Iterator[tuple[int, str]]:
 
 
 def _wait_for_ports_file(directory: Path, process: subprocess.Popen[bytes]) -> str:
-    deadline = time.monotonic() + DEADLINE_S
-    while time.monotonic() < deadline and process.poll() is None:
-        for path in directory.glob("*.ports"):
-            if text := path.read_text():
-                return text
-        time.sleep(0.01)
-    raise AssertionError((directory / "log").read_text())
+    def read_ports() -> str:
+        assert process.poll() is None, (directory / "log").read_text()
+        return "".join(path.read_text() for path in directory.glob("*.ports"))
+
+    return eventually_blocking(
+        read_ports, within_s=DEADLINE_S, poll_s=0.01, error=lambda: AssertionError((directory / "log").read_text())
+    )
 
 
 def nats_server_outcome(port: int, monitor: str, connect: str | None) -> tuple[str, str, str, str]:

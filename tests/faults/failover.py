@@ -16,7 +16,7 @@ import trio
 
 from tests.faults.role_faults import kill_jetstream_role, wait_for_jetstream_roles
 from tests.faults.test_stream_faults import Publisher
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import Server
@@ -45,7 +45,7 @@ class Probe:
                 while True:
                     self.sent += 1
                     await client.send(b"PUB KEPT.a _INBOX.pulse.%d 1\r\nx\r\n" % self.sent)
-                    await trio.sleep(PROBE_INTERVAL_S)
+                    await pace(PROBE_INTERVAL_S, why="the rate of the probes")
 
             nursery.start_soon(send_probes)
             while True:

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from tests.faults.canary import run_canary
+from tests.kit.eventually import pace
 from tests.kit.paused_thread import cpu_ticks, paused_thread
 from tests.kit.raw_client import RawClient, open_connection, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
@@ -36,7 +37,7 @@ async def blocked_control_plane(server: Server) -> AsyncIterator[trio.Event]:
     elapsed = trio.Event()
 
     async def set_elapsed() -> None:
-        await trio.sleep_until(started + BLOCK_S)
+        await pace(started + BLOCK_S - trio.current_time(), why="the length of the fault")
         elapsed.set()
 
     with paused_thread(router_pid(server)):

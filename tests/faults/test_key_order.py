@@ -11,7 +11,7 @@ import trio
 from tests.faults.lengths import cycles, is_long_run
 from tests.faults.role_faults import kill_jetstream_role
 from tests.faults.test_dead_letter_faults import SECOND_NS, WAIT_S, call
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.key_order import ORDER_KEY
@@ -70,7 +70,7 @@ async def handle(message: Message, ledger: Ledger, rng: random.Random) -> bytes:
         ledger.naks += 1
         return b"-NAK" if draw < 0.04 else b'-NAK {"delay": %d}' % rng.randrange(SECOND_NS // 20)
     if draw < 0.1:
-        await trio.sleep(rng.random() / 50)
+        await pace(rng.random() / 50, why="some jobs take time")
         ledger.check(key, number)
     ledger.process(key, number)
     return b"+ACK"
@@ -91,7 +91,7 @@ async def work(cluster: JetStreamCluster, number: int, ledger: Ledger) -> None:
             await js.pull("JOBS", "C", {"batch": BATCH, "expires": SECOND_NS // 2})
             for _ in range(BATCH):
                 if (message := await receive(js)) is None:
-                    await trio.sleep(rng.random() / 50)
+                    await pace(rng.random() / 50, why="a worker backs off after a short pull")
                     break
                 response = await handle(message, ledger, rng)
                 await js.client.send(b"PUB %s %d\r\n%s\r\n" % (message.reply.encode(), len(response), response))

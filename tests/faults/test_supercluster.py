@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 import trio
 
 from tests.faults.lengths import is_long_run
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.fault_proxy import BlockedDirection, fault_proxy_to
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_superclusters import WAIT_S, Supercluster
@@ -141,7 +141,7 @@ async def test_restore_response_does_not_overtake_the_interest_in_its_subject(fl
         proxies = await start_behind_proxies(sites, stack)
 
         async def release_interest() -> None:
-            await trio.sleep(INTEREST_LAG_S)
+            await pace(INTEREST_LAG_S, why="one direction of the gateway lags")
             for proxy in proxies.values():
                 proxy.unblock(blackhole_existing=False)
 

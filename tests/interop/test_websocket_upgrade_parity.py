@@ -13,7 +13,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -27,6 +26,7 @@ from cryptography.x509.oid import NameOID
 
 from services.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, UpgradeRules, upgrade_rules
 from services.shared.config.options.listeners import WebsocketOptions
+from tests.kit.eventually import eventually_blocking
 
 DEADLINE_S = 10.0
 POLL_S = 0.01
@@ -89,15 +89,17 @@ class NatsServer:
         self._port: int | None = None
 
     def port(self) -> int:
-        deadline = time.monotonic() + DEADLINE_S
-        while self._port is None:
-            for ports_file in self._directory.glob("*.ports"):
-                text = ports_file.read_text()
-                if text.endswith("}"):
-                    self._port = int(json.loads(text)["websocket"][0].rpartition(":")[2])
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise AssertionError("nats-server did not start:\n" + (self._directory / "log").read_text())
-            time.sleep(POLL_S)
+        def describe_failure() -> AssertionError:
+            return AssertionError("nats-server did not start:\n" + (self._directory / "log").read_text())
+
+        def read_port() -> int | None:
+            if self.process.poll() is not None:
+                raise describe_failure()
+            text = "".join(path.read_text() for path in self._directory.glob("*.ports"))
+            return int(json.loads(text)["websocket"][0].rpartition(":")[2]) if text.endswith("}") else None
+
+        if self._port is None:
+            self._port = eventually_blocking(read_port, within_s=DEADLINE_S, poll_s=POLL_S, error=describe_failure)
         return self._port
 
     def send(self, data: bytes) -> Response:

@@ -1,4 +1,4 @@
-"""Poll for a condition with a deadline. Tests use these helpers instead of sleeping."""
+"""Poll for a condition with a deadline, or pause for a stated reason. No other module of the tests sleeps."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ import inspect
 import itertools
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
 from typing import TypeVar
 
 import trio
 
 Value = TypeVar("Value")
+MakeError = Callable[[], Exception]
 POLL_S = 0.01
 POLL_MAX_S = 0.25
 BACKOFF_FRACTION = 0.15
@@ -21,40 +23,88 @@ Backing off leaves more CPU for the servers under test.
 """
 
 
+@dataclass(frozen=True, slots=True)
+class _Wait:
+    """The schedule of one wait's polls."""
+
+    clock: Callable[[], float]
+    start: float
+    within_s: float
+    what: str
+    poll_s: float | None
+    error: MakeError | None
+
+    def next_pause_s(self, last: object) -> float:
+        """Return the time until the next poll, or fail if the wait is over."""
+        waited_s = self.clock() - self.start
+        if waited_s <= self.within_s:
+            return self.poll_s or min(max(POLL_S, waited_s * BACKOFF_FRACTION), POLL_MAX_S)
+        if self.error:
+            raise self.error()
+        raise AssertionError(f"waited {self.within_s} s for {self.what or 'a condition'}, last saw {last!r}")
+
+
 async def eventually(
-    condition: Callable[[], Value | Awaitable[Value]], *, within_s: float = 10.0, what: str = ""
+    condition: Callable[[], Value | Awaitable[Value]],
+    *,
+    within_s: float = 10.0,
+    what: str = "",
+    poll_s: float | None = None,
+    error: MakeError | None = None,
 ) -> Value:
-    """Return the first truthy result of `condition` (sync or async). On timeout, fail with its last result."""
-    start = trio.current_time()
+    """Return the first truthy result of `condition` (sync or async), under trio or asyncio.
+
+    On timeout, fail with its last result, or raise what `error` returns. `poll_s` replaces the growing interval.
+    """
+    clock = time.monotonic if _is_in_asyncio() else trio.current_time
+    wait = _Wait(clock, clock(), within_s, what, poll_s, error)
     while True:
         value = condition()
         if inspect.isawaitable(value):
             value = await value
         if value:
             return value
-        waited_s = trio.current_time() - start
-        if waited_s > within_s:
-            raise AssertionError(f"waited {within_s} s for {what or 'a condition'}, last saw {value!r}")
-        await trio.sleep(min(max(POLL_S, waited_s * BACKOFF_FRACTION), POLL_MAX_S))
+        await pace(wait.next_pause_s(value), why="the next poll is not due")
 
 
 async def eventually_in_asyncio(condition: Callable[[], Awaitable[Value]], *, within_s: float) -> Value:
-    """`eventually` for tests that use nats-py."""
-    start = time.monotonic()
-    while not (value := await condition()):
-        waited_s = time.monotonic() - start
-        assert waited_s < within_s, f"waited {within_s} s for {condition.__qualname__}, last saw {value!r}"
-        await asyncio.sleep(min(max(POLL_S, waited_s * BACKOFF_FRACTION), POLL_MAX_S))
-    return value
+    """`eventually`, which names the condition if it fails."""
+    return await eventually(condition, within_s=within_s, what=getattr(condition, "__qualname__", ""))
 
 
-def eventually_blocking(condition: Callable[[], Value], *, within_s: float = 60.0, what: str = "") -> Value:
+def eventually_blocking(
+    condition: Callable[[], Value],
+    *,
+    within_s: float = 60.0,
+    what: str = "",
+    poll_s: float = POLL_MAX_S,
+    error: MakeError | None = None,
+) -> Value:
     """`eventually` for tests without an event loop."""
-    start = time.monotonic()
+    wait = _Wait(time.monotonic, time.monotonic(), within_s, what, poll_s, error)
     while not (value := condition()):
-        assert time.monotonic() - start < within_s, f"waited {within_s} s for {what or 'a condition'}"
-        time.sleep(POLL_MAX_S)
+        time.sleep(wait.next_pause_s(value))
     return value
+
+
+async def pace(seconds: float, *, why: str) -> None:
+    """Pause on purpose, under trio or asyncio: for a rate of load, simulated slowness, or time that must pass.
+
+    `why` tells the reader which. A pause never stands in for a condition. A time that is already over yields once.
+    """
+    await (asyncio.sleep if _is_in_asyncio() else trio.sleep)(max(seconds, 0))
+
+
+def pace_blocking(seconds: float, *, why: str) -> None:
+    """`pace` for a thread without an event loop."""
+    time.sleep(seconds)
+
+
+def _is_in_asyncio() -> bool:
+    try:
+        return asyncio.current_task() is not None
+    except RuntimeError:
+        return False
 
 
 async def rate_limited_count(per_second: float) -> AsyncIterator[int]:

@@ -14,7 +14,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from enum import Enum
@@ -25,6 +24,7 @@ from urllib.parse import urlsplit
 import trio
 
 from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from tests.kit.eventually import eventually_blocking
 from tests.kit.warm_starts import REPOSITORY, warm_starts
 
 START_TIMEOUT_S = 20.0
@@ -200,18 +200,22 @@ class Server:
 
     def wait_ready(self) -> None:
         """Wait for the ports file, which the server writes once it is ready."""
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while not self._ports:
+
+        def is_ready() -> bool:
             if not self.is_running():
                 raise ServerError(
                     f"{self.kind.value} server exited with {self._process.returncode}:\n{self.log_text()}"
                 )
-            if time.monotonic() > deadline:
-                raise ServerError(
-                    f"{self.kind.value} server wrote no ports file in {START_TIMEOUT_S} s:\n{self.log_text()}"
-                )
             self._read_ports_file()
-            time.sleep(POLL_S)
+            return bool(self._ports)
+
+        def describe_timeout() -> ServerError:
+            return ServerError(
+                f"{self.kind.value} server wrote no ports file in {START_TIMEOUT_S} s:\n{self.log_text()}"
+            )
+
+        if not self._ports:
+            eventually_blocking(is_ready, within_s=START_TIMEOUT_S, poll_s=POLL_S, error=describe_timeout)
 
     def _read_ports_file(self) -> None:
         for path in self.folder.glob(f"*_{self.pid}.ports"):
@@ -252,11 +256,14 @@ class Server:
 
     def assert_no_processes_left(self, *, within_s: float = STOP_TIMEOUT_S) -> None:
         """Fail unless all of the server's processes exit within the timeout."""
-        deadline = time.monotonic() + within_s
-        while remaining := self.descendants():
-            if time.monotonic() > deadline:
-                raise ServerError(f"{self.kind.value} server left processes {remaining} behind:\n{self.log_text()}")
-            time.sleep(POLL_S)
+        eventually_blocking(
+            lambda: not self.descendants(),
+            within_s=within_s,
+            poll_s=POLL_S,
+            error=lambda: ServerError(
+                f"{self.kind.value} server left processes {self.descendants()} behind:\n{self.log_text()}"
+            ),
+        )
 
     def find_role_pid(self, name: str) -> int | None:
         """Return the pid of the process with this name in `ps`, such as `nf-router`, or None if it is not running."""

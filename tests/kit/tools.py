@@ -14,6 +14,7 @@ from pathlib import Path
 
 import trio
 
+from tests.kit.eventually import eventually
 from tests.kit.raw_client import RawClient, open_connection
 from tests.kit.servers import REPOSITORY, Server
 
@@ -176,13 +177,15 @@ async def wait_for_interest(server: Server, subject: str, **connect: str) -> Non
         await client.read_initial_info()
         await client.connect(headers=True, no_responders=True, **connect)
         await client.subscribe("_INBOX.interest")
-        with trio.fail_after(TOOL_TIMEOUT_S):
-            while True:
-                await client.send(f"PUB {subject} _INBOX.interest 0\r\n\r\nPING\r\n".encode())
-                if b" 503\r\n" not in (item := await client.next_item()):
-                    assert item == b"PONG\r\n" or item.startswith(b"MSG _INBOX.interest"), item
-                    return
-                await client.expect(b"PONG\r\n")
-                await trio.sleep(0.02)
+
+        async def has_subscriber() -> bool:
+            await client.send(f"PUB {subject} _INBOX.interest 0\r\n\r\nPING\r\n".encode())
+            if b" 503\r\n" not in (item := await client.next_item()):
+                assert item == b"PONG\r\n" or item.startswith(b"MSG _INBOX.interest"), item
+                return True
+            await client.expect(b"PONG\r\n")
+            return False
+
+        await eventually(has_subscriber, within_s=TOOL_TIMEOUT_S, what=f"a subscriber of {subject}")
     finally:
         await client.aclose()

@@ -13,18 +13,20 @@ from __future__ import annotations
 
 import gc
 import json
+import math
 import os
 import pkgutil
 import signal
 import subprocess
 import sys
 import threading
-import time
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import IO, Any, NoReturn
+
+from tests.kit.eventually import eventually_blocking
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PRELOADED_PACKAGES = ("services",)
@@ -57,12 +59,14 @@ class ForkedProcess:
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait for the process and return its exit code. Raises subprocess.TimeoutExpired."""
-        deadline = None if timeout is None else time.monotonic() + timeout
-        while (code := self.poll()) is None:
-            if deadline is not None and time.monotonic() > deadline:
-                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0)
-            time.sleep(POLL_S)
-        return code
+        eventually_blocking(
+            lambda: self.poll() is not None,
+            within_s=math.inf if timeout is None else timeout,
+            poll_s=POLL_S,
+            error=lambda: subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0),
+        )
+        assert self.returncode is not None
+        return self.returncode
 
     def send_signal(self, signum: int) -> None:
         """Send a signal, unless the process has exited."""

@@ -1,51 +1,21 @@
-"""Source tree access and rule exemptions for the repository lint tests.
-
-Each rule collects its violations by path and passes them to `forbid`. A violation is allowed if `exemptions.toml` lists
-it with a date and a reason. Unused exemptions fail the test, so the list cannot go stale.
-"""
+"""Source tree access for the repository rules. Each collects its violations by path and passes them to `forbid`."""
 
 from __future__ import annotations
 
 import ast
-import datetime
 import re
 import subprocess
-import tomllib
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-EXEMPTIONS: Final = Path(__file__).with_name("exemptions.toml")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Exemption:
-    """Allows one path to violate one rule."""
-
-    rule: str
-    path: str
-    since: datetime.date
-    reason: str
-
-
-@cache
-def exemptions() -> tuple[Exemption, ...]:
-    """Return all entries in `exemptions.toml`."""
-    return tuple(Exemption(**row) for row in tomllib.loads(EXEMPTIONS.read_text(encoding="utf-8"))["exemption"])
-
-
-def forbid(rule: str, violations: Mapping[str, str]) -> None:
-    """Fail if any of `violations` (path to description) is not exempt, or if an exemption for this rule is unused."""
-    exempted = {entry.path for entry in exemptions() if entry.rule == rule}
-    failures = [f"{path}: {problem}" for path, problem in sorted(violations.items()) if path not in exempted]
-    stale = [
-        f"{path}: no longer breaks the rule {rule!r}; remove it from {EXEMPTIONS.name}"
-        for path in sorted(exempted - violations.keys())
-    ]
-    assert not failures and not stale, "\n" + "\n".join(failures + stale)
+def forbid(violations: Mapping[str, str]) -> None:
+    """Fail if there are `violations`, which map a path to a description."""
+    assert not violations, "".join(f"\n{path}: {problem}" for path, problem in sorted(violations.items()))
 
 
 @cache

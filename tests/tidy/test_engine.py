@@ -52,11 +52,11 @@ def test_core_and_simulation_forbid_unsafe_code() -> None:
 
 
 def test_core_and_simulation_are_sans_io() -> None:
-    forbid("core-world", find_matches(SIDE_EFFECTS, [*CORE, *STREAMS, *SIMULATION]))
+    forbid(find_matches(SIDE_EFFECTS, [*CORE, *STREAMS, *SIMULATION]))
 
 
 def test_core_has_no_unwrap_or_panic() -> None:
-    forbid("core-panics", find_matches(PANICS, [*CORE, *STREAMS]))
+    forbid(find_matches(PANICS, [*CORE, *STREAMS]))
 
 
 def imported_modules(source: str, *, depth: int) -> set[str]:

@@ -68,7 +68,7 @@ def _find_io_uses(path: str) -> list[str]:
 def test_io_is_limited_to_allowed_modules() -> None:
     sans_io = [path for path in paths("services", suffix=".py") if not _is_in_io_layer(path)]
     uses = {path: _find_io_uses(path) for path in sans_io}
-    forbid("world", {path: "uses " + ", ".join(names) for path, names in uses.items() if names})
+    forbid({path: "uses " + ", ".join(names) for path, names in uses.items() if names})
 
 
 JSON_DECODERS: Final = re.compile(r"\bjson\.(?:loads?|JSONDecoder|decode|Decoder)\b(?!\[)")
@@ -96,12 +96,11 @@ def test_untrusted_json_has_one_decoder() -> None:
         for path in paths("services", suffix=".py")
         if not path.startswith(JSON_READERS) and (found := JSON_DECODERS.search(text(path)))
     }
-    forbid("json", users)
+    forbid(users)
 
 
 def test_services_do_not_import_tests_or_bench() -> None:
     forbid(
-        "outside",
         {
             path: f"imports {name} (line {line})"
             for path in paths("services", suffix=".py")
@@ -114,7 +113,6 @@ def test_services_do_not_import_tests_or_bench() -> None:
 def test_tests_do_not_import_bench() -> None:
     """The benchmarks use the test kit, and have their own tests."""
     forbid(
-        "outside",
         {
             path: f"imports {name} (line {line})"
             for path in paths("tests", suffix=".py")
@@ -135,7 +133,7 @@ def test_no_unused_modules() -> None:
         and module_name(path) not in imported
         and not re.search(rf'"{re.escape(module_name(path))}[":]', sources)
     }
-    forbid("dead", dead)
+    forbid(dead)
 
 
 def test_shared_has_no_top_level_modules() -> None:

@@ -24,12 +24,12 @@ def _uses(path: str, names: frozenset[str], *, modules: frozenset[str]) -> list[
 def test_no_test_is_skipped_or_expected_to_fail() -> None:
     python = {path: _uses(path, SKIP_MARKERS, modules=frozenset({"pytest", "unittest"})) for path in PYTHON_TESTS}
     rust = {path: re.findall(r"#\[ignore[^\]]*\]", text(path)) for path in RUST_SOURCES}
-    forbid("skipped", {path: ", ".join(uses) for path, uses in {**python, **rust}.items() if uses})
+    forbid({path: ", ".join(uses) for path, uses in {**python, **rust}.items() if uses})
 
 
-def test_no_test_sleeps() -> None:
-    python = {
-        path: _uses(path, frozenset({"sleep"}), modules=frozenset({"time", "trio", "asyncio"})) for path in PYTHON_TESTS
-    }
+def test_only_the_kit_sleeps() -> None:
+    """A test waits for a condition with `eventually`, and pauses on purpose with `pace`."""
+    sleeps, modules = frozenset({"sleep", "sleep_until"}), frozenset({"time", "trio", "asyncio"})
+    python = {path: _uses(path, sleeps, modules=modules) for path in PYTHON_TESTS if path != "tests/kit/eventually.py"}
     rust = {path: re.findall(r"thread::sleep\([^\n]*", text(path)) for path in paths("engine", suffix=".rs")}
-    forbid("sleep", {path: ", ".join(uses) for path, uses in {**python, **rust}.items() if uses})
+    forbid({path: ", ".join(uses) for path, uses in {**python, **rust}.items() if uses})

@@ -33,16 +33,15 @@ def find_matches(pattern: re.Pattern[str]) -> dict[str, str]:
 
 
 def test_no_unfinished_work_markers() -> None:
-    forbid("unfinished", find_matches(UNFINISHED))
+    forbid(find_matches(UNFINISHED))
 
 
 def test_no_machine_specific_paths() -> None:
-    forbid("machine", find_matches(LOCAL_PATH))
+    forbid(find_matches(LOCAL_PATH))
 
 
 def test_every_text_file_ends_with_one_newline() -> None:
     forbid(
-        "newline",
         {
             path: "must end with exactly one newline"
             for path in list_text_files()
@@ -60,7 +59,7 @@ def test_every_module_has_a_docstring() -> None:
         if text(path) and not ast.get_docstring(tree(path))
     ]
     rust = [path for path in paths("engine", "bench", suffix=".rs") if not text(path).startswith("//! ")]
-    forbid("module-doc", dict.fromkeys([*undocumented, *rust], "has no module documentation"))
+    forbid(dict.fromkeys([*undocumented, *rust], "has no module documentation"))
 
 
 def test_every_spec_file_is_used() -> None:
@@ -78,4 +77,4 @@ def test_every_spec_file_is_used() -> None:
             directory.count("/") and reads_directory and "glob(" in everything
         ):
             unused[path] = "is unused"
-    forbid("spec", unused)
+    forbid(unused)

@@ -65,7 +65,7 @@ def test_waits_take_deadlines() -> None:
     candidates = [path for path in paths("services", suffix=".py") if WAITING_FILE.search(text(path))]
     found = {path: sorted(set(_find_negative_waits(tree(path)))) for path in candidates if " - " in text(path)}
     advice = "pass a deadline, or limit the duration with `max` if the call takes none"
-    forbid("negative wait", {path: f"lines {lines}: {advice}" for path, lines in found.items() if lines})
+    forbid({path: f"lines {lines}: {advice}" for path, lines in found.items() if lines})
 
 
 @pytest.mark.parametrize(

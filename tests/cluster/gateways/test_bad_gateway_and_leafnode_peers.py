@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.kit.clusters import PAIRS, connected_client, pair_name, wait_for_delivery
-from tests.kit.eventually import consistently, eventually
+from tests.kit.eventually import consistently, eventually, pace
 from tests.kit.gateway_peer import gateway_config, gateway_peer, gateway_port, info_line
 from tests.kit.leafnode_peer import leaf_peer, leaf_port
 from tests.kit.monitoring import get
@@ -291,7 +291,7 @@ async def test_wrong_remote_gateway_name_is_rejected(kinds: Kinds) -> None:
 async def _send_slowly(peer: RoutePeer, text: bytes) -> None:
     for index in range(len(text)):
         await peer.send(text[index : index + 1])
-        await trio.sleep(0.02)
+        await pace(0.02, why="a slow peer")
 
 
 async def _receive_or_eof(stream: trio.SocketStream) -> bytes:

@@ -1,12 +1,11 @@
 """Workers on a shared subscription do each job once. `make faults` runs 100,000 jobs."""
 
-import time
 from collections import Counter
 
 import pytest
 
 from tests.faults.lengths import is_long_run
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace_blocking
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.mqtt import mqtt_block, mqtt_config
@@ -22,7 +21,7 @@ async def start_worker(clients, server, done, *, work_s, **options):
 
     def work(_client, _data, message):
         done.append((worker.client_id, message.payload))
-        time.sleep(work_s)
+        pace_blocking(work_s, why="a job takes time")
 
     worker = await clients(server, **options)
     worker.paho.on_message = work

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.kit.clusters import PAIRS, cluster_config, clustered_pair, connected_client, pair_name, wait_for_delivery
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.raw_client import RawClient
 from tests.kit.route_peer import RoutePeer, route_peer
 from tests.kit.servers import Server, ServerKind, running_server
@@ -207,13 +207,13 @@ async def _reconnect_forever(port: int) -> None:
         async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
             while await _receive_or_eof(stream):
                 pass
-        await trio.sleep(0.05)
+        await pace(0.05, why="the rate of reconnects")
 
 
 async def _send_slowly(peer: RoutePeer, text: bytes) -> None:
     for index in range(len(text)):
         await peer.send(text[index : index + 1])
-        await trio.sleep(0.02)
+        await pace(0.02, why="a slow peer")
 
 
 async def _receive_or_eof(stream: trio.SocketStream) -> bytes:

@@ -15,6 +15,7 @@ import pytest
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
+from tests.kit.eventually import eventually, pace
 from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind, start_server
 
@@ -39,12 +40,9 @@ def in_asyncio(scenario: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return test
 
 
-async def eventually(condition: Callable[[], bool], what: Callable[[], str]) -> None:
+async def wait_until(condition: Callable[[], bool], what: Callable[[], str]) -> None:
     """Poll until `condition` holds. Fail on timeout."""
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {WAIT_S} s: {what()}"
-        await asyncio.sleep(0.01)
+    await eventually(condition, within_s=WAIT_S, error=lambda: AssertionError(f"not within {WAIT_S} s: {what()}"))
 
 
 class Node:
@@ -150,19 +148,21 @@ class RollingUpgrade:
         start = self.sent
         try:
 
-            async def publish() -> None:
+            async def publish_unless_delivered() -> bool:
+                if all(subscriber.received and subscriber.received[-1] >= start for subscriber in self.subscribers):
+                    return True
                 self.sent_at.append(time.monotonic())
                 await client.publish("walk", b"%d" % self.sent)
                 self.sent += 1
                 await client.flush()
+                return False
 
-            deadline = time.monotonic() + WAIT_S
-            while not all(subscriber.received and subscriber.received[-1] >= start for subscriber in self.subscribers):
-                assert time.monotonic() < deadline, [
-                    (subscriber.connected_port, subscriber.received[-1:]) for subscriber in self.subscribers
-                ]
-                await publish()
-                await asyncio.sleep(0.005)
+            await eventually(
+                publish_unless_delivered,
+                within_s=WAIT_S,
+                poll_s=0.005,
+                error=lambda: AssertionError([(each.connected_port, each.received[-1:]) for each in self.subscribers]),
+            )
         finally:
             await client.close()
 
@@ -173,7 +173,7 @@ class RollingUpgrade:
         def known() -> bool:
             return all(expected <= {url.port for url in subscriber.client.servers} for subscriber in self.subscribers)
 
-        await eventually(
+        await wait_until(
             known, lambda: str([[u.netloc for u in subscriber.client.servers] for subscriber in self.subscribers])
         )
 
@@ -189,7 +189,7 @@ class RollingUpgrade:
         try:
             await node.stop()
             others = {other.client_port for other in self.nodes if other.server is not None}
-            await eventually(
+            await wait_until(
                 lambda: all(subscriber.connected_port in others for subscriber in moving),
                 lambda: str([o.connected_port for o in moving]),
             )
@@ -217,7 +217,7 @@ class RollingUpgrade:
                 await client.publish("walk", b"%d" % self.sent)
                 self.sent += 1
                 await client.flush()
-                await asyncio.sleep(0.005)
+                await pace(0.005, why="the rate of the load")
         finally:
             await client.close()
 

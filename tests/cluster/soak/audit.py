@@ -5,11 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable
 
-import trio
-
 from tests.cluster.soak.client import SoakClient, Subscription, matches
 from tests.cluster.soak.harness import FENCE, STEADY, SUBJECTS, SoakCluster
 from tests.cluster.soak.members import ACCOUNTS
+from tests.kit.eventually import eventually, pace
 
 ROUTES_S = 20.0
 INTEREST_S = 10.0
@@ -45,11 +44,18 @@ async def audit(cluster: SoakCluster) -> dict[str, float]:
 
 async def _wait_until_clean(check: Callable[[], Awaitable[list[str]]], seconds: float) -> None:
     """Poll until `check` reports no problems. On timeout, fail with the last ones reported."""
-    deadline = time.monotonic() + seconds
-    while problems := await check():
-        if time.monotonic() > deadline:
-            raise AuditError(f"after {seconds} s:\n" + "\n".join(problems[:20]))
-        await trio.sleep(0.02)
+    problems: list[str] = []
+
+    async def is_clean() -> bool:
+        problems[:] = await check()
+        return not problems
+
+    await eventually(
+        is_clean,
+        within_s=seconds,
+        poll_s=0.02,
+        error=lambda: AuditError("\n".join([f"after {seconds} s:", *problems[:20]])),
+    )
 
 
 async def _find_route_errors(cluster: SoakCluster) -> list[str]:
@@ -133,7 +139,7 @@ async def _check_steady(cluster: SoakCluster) -> None:
     lost = _find_lost_messages(cluster)
     if not lost:
         return
-    await trio.sleep(LATE_S)
+    await pace(LATE_S, why="the report tells late messages from lost ones")
     later = _find_lost_messages(cluster)
     problems = [f"{text}; {LATE_S} s later it is {'still not' if text in later else ''} there" for text in lost]
     raise AuditError("\n".join(problems[:20]))

@@ -13,6 +13,7 @@ import trio
 
 from tests.cluster.soak.client import Ledger, SoakClient, connect_client
 from tests.cluster.soak.members import ACCOUNTS, Member
+from tests.kit.eventually import pace
 from tests.kit.ports import free_ports
 from tests.kit.servers import ServerKind
 
@@ -129,7 +130,7 @@ class SoakCluster:
                 for member in self.up:
                     for account, prober in list(member.probers.items()):
                         await self._publish(member, account, prober)
-            await trio.sleep(0.003)
+            await pace(0.003, why="the rate of the load")
 
     async def _publish(self, member: Member, account: str, prober: SoakClient) -> None:
         message = self.next_message_id(account)
@@ -154,7 +155,7 @@ class SoakCluster:
                 await victim.terminate(signal.SIGTERM)
             elif action == "kill" or not victim.kill_router():
                 await victim.terminate(signal.SIGKILL)
-            await trio.sleep(self.rng.choice((0, 0, 0.05, 0.3)))
+            await pace(self.rng.choice((0, 0, 0.05, 0.3)), why="varies the time between faults")
 
     async def heal(self) -> None:
         """Bring all servers up and connect their audit clients."""
@@ -165,7 +166,7 @@ class SoakCluster:
                 else:
                     await member.wait_for_server_id()
                 self.log_event(f"up {member.name}")
-            await trio.sleep(self.rng.choice((0, 0, 0.1)))
+            await pace(self.rng.choice((0, 0, 0.1)), why="varies the time between starts")
         for member in self.members:
             await self.connect_audit_clients(member)
 

@@ -10,6 +10,7 @@ import httpx
 import trio
 
 from tests.cluster.soak.client import SoakClient
+from tests.kit.eventually import eventually, pace
 from tests.kit.monitoring import get
 from tests.kit.servers import Server, ServerKind
 
@@ -60,13 +61,14 @@ class Member:
 
     async def wait_for_server_id(self) -> None:
         """Poll /varz until it returns the server ID."""
-        with trio.fail_after(20):
-            while True:
-                try:
-                    self.server_id = (await self.get_json("/varz"))["server_id"]
-                    return
-                except (httpx.HTTPError, KeyError, ValueError):
-                    await trio.sleep(0.02)
+
+        async def read_server_id() -> str | None:
+            try:
+                return (await self.get_json("/varz"))["server_id"]
+            except (httpx.HTTPError, KeyError, ValueError):
+                return None
+
+        self.server_id = await eventually(read_server_id, within_s=20, poll_s=0.02, what=f"the ID of {self.name}")
 
     async def get_json(self, path: str) -> Any:
         """Fetch a monitoring endpoint."""
@@ -118,7 +120,7 @@ class Member:
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         try:
-            await trio.sleep(seconds)
+            await pace(seconds, why="the length of the fault")
         finally:
             for pid in pids:
                 os.kill(pid, signal.SIGCONT)

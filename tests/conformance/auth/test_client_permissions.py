@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-import trio
 
 from tests.conftest import Dial, StartServer
+from tests.kit.eventually import pace
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server
 
@@ -168,7 +168,7 @@ async def test_allow_responses_expiry(root: RawClient, connect_as: Dial) -> None
     await c.subscribe("svc.late")
     await root.send(b"PUB svc.late reply.late 0\r\n\r\n")
     await c.expect(b"MSG svc.late 1 reply.late 0\r\n\r\n")
-    await trio.sleep(0.7)  # Let the 0.4 s response permission expire.
+    await pace(0.7, why="the response permission expires after 0.4 s")
     await c.send(b"PUB reply.late 0\r\n\r\n")
     await c.expect_err('Permissions Violation for Publish to "reply.late"')
 

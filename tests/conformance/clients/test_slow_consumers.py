@@ -10,7 +10,7 @@ import trio
 
 from tests.conftest import Dial, StartServer
 from tests.kit import monitoring
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.raw_client import RawClient, open_connection
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -122,7 +122,7 @@ async def read_throttled(client: RawClient, *, bytes_per_s: int, at_most: int) -
         if not data:
             break
         bytes_read += len(data)
-        await trio.sleep_until(started + bytes_read / bytes_per_s)
+        await pace(started + bytes_read / bytes_per_s - trio.current_time(), why="a slow reader")
     return bytes_read
 
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.kit.clusters import connected_client
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.gateway_peer import GatewayPeer, fake_gateway, gateway_config
 from tests.kit.servers import ServerKind, running_server
 
@@ -37,7 +37,7 @@ class DelayedGateway:
 
     async def _next(self) -> bytes:
         while (line := await self._peer.read_line_without_timeout()).upper() == b"PING":
-            await trio.sleep(self._delay_s)
+            await pace(self._delay_s, why="the simulated RTT")
             self.pings += 1
             await self._peer.send(b"PONG\r\n")
         return line

@@ -11,7 +11,7 @@ import trio
 
 from tests.conftest import Dial
 from tests.kit.clusters import cluster_config
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.monitoring import get
 from tests.kit.route_peer import RoutePeer, route_peer
 from tests.kit.servers import Server, ServerKind, running_server
@@ -70,7 +70,7 @@ async def read_throttled(peer: RoutePeer, *, bytes_per_s: int, at_most: int) -> 
         if not data:
             break
         bytes_read += len(data)
-        await trio.sleep_until(started + bytes_read / bytes_per_s)
+        await pace(started + bytes_read / bytes_per_s - trio.current_time(), why="a slow reader")
     return bytes_read
 
 

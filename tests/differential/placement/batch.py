@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -12,6 +13,7 @@ from tests.cluster.jetstream.test_placement import ACCOUNTS
 from tests.differential.placement.generation import Event, draw_events, draw_steps
 from tests.differential.placement.requests import Requester, requester
 from tests.differential.placement.stream_run import Outcome, StreamRun
+from tests.kit.eventually import pace
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.servers import ServerKind
 
@@ -59,12 +61,12 @@ class _Batch:
         await self._for_each(lambda seed: self._runs[seed].create(self._steps[seed][0]))
         for at, event in enumerate(events, 1):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(trio.sleep, ROUND_S)
+                nursery.start_soon(partial(pace, ROUND_S, why="a round has a minimum length"))
                 if event.kind:
                     self._calm_at_s = trio.current_time() + calm_after_s
                     nursery.start_soon(self._cause, event)
                 elif at % 3 == 0:
-                    await trio.sleep_until(self._calm_at_s)
+                    await pace(self._calm_at_s - trio.current_time(), why="the servers notice the last event")
                 await self._for_each(lambda seed, at=at: self._step(seed, at))
         await self._cluster.start(*self._list_down())
         await self._for_each(self._check)

@@ -15,7 +15,7 @@ from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.differential.topologies.configuration import Configuration
 from tests.differential.topologies.connections import TIMEOUT_S, Connection, Message, Proxy
 from tests.differential.topologies.model import SUBJECTS, Client, Cluster, Permissions, Topology
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually_in_asyncio, pace
 from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind
 
@@ -106,7 +106,7 @@ class Network:
             if topology.old_inboxes:
                 self._open_inbox(client, "*")
         self._subscribe("always", "before")
-        await asyncio.sleep(RECENT_S * topology.old_inboxes)
+        await pace(RECENT_S * topology.old_inboxes, why="the reply subjects age")
 
     async def cut_and_restore(self) -> None:
         """Cut the link, change subscriptions meanwhile, and wait until the link is back."""
@@ -122,7 +122,7 @@ class Network:
         for proxy in self._proxies:
             await proxy.open()
         await self._wait_for_links()
-        await asyncio.sleep(RECENT_S * self._topology.old_inboxes)
+        await pace(RECENT_S * self._topology.old_inboxes, why="the reply subjects age")
 
     async def probe(self) -> None:
         """Add a round in which every client sends a request to every subject."""
@@ -178,7 +178,7 @@ class Network:
         """Wait until every server has answered a PING, after a pause, without any further message having arrived."""
         for _ in range(PASSES_MAX):
             before = sum(map(len, self.rounds))
-            await asyncio.sleep(QUIET_S)
+            await pace(QUIET_S, why="a quiet period ends the round")
             await asyncio.gather(*(each.flush() for each in (*self._clients.values(), *self._monitors.values())))
             if sum(map(len, self.rounds)) == before:
                 return
@@ -237,6 +237,6 @@ async def running_networks(*topologies: Topology) -> AsyncIterator[list[Network]
             for network in networks:
                 assert not network.internal_errors.exists(), network.internal_errors.read_text()
         except Exception as error:
-            await asyncio.sleep(LAST_LINES_S)
+            await pace(LAST_LINES_S, why="the servers log the cause")
             error.add_note("\n".join(network.logs() for network in networks))
             raise

@@ -23,7 +23,7 @@ from tests.faults.history.records import (
     Update,
 )
 from tests.faults.history.streams import NODES, STREAMS, list_subjects
-from tests.kit.eventually import eventually, every
+from tests.kit.eventually import eventually, every, pace
 from tests.kit.jetstream_clusters import JetStreamCluster
 
 PUBLISH_INTERVAL_S = 0.08
@@ -67,13 +67,16 @@ class Workload:
         async with trio.open_nursery() as changes, self._injector.inject(plan.kind, node):
             for change in plan.changes:
                 changes.start_soon(self._attempt, change, clients[change.client])
-            await trio.sleep(min(plan.duration_s, 1) if plan.kind is FaultKind.ELECTION else plan.duration_s)
+            await pace(
+                min(plan.duration_s, 1) if plan.kind is FaultKind.ELECTION else plan.duration_s,
+                why="the length of the fault",
+            )
             if plan.is_long:
                 await self._outlast_removals(node, clients[-1])
         await self._recover_and_read(node)
 
     async def _attempt(self, change: Change, client: Client) -> None:
-        await trio.sleep(change.delay_s)
+        await pace(change.delay_s, why="the planned moment of the change")
         stream, (removal, *repairs) = change.stream, self._draw_operations(change)
         if change.is_pipelined:
             self._last_removal_at = self._recorder.now()
@@ -107,7 +110,7 @@ class Workload:
     async def _outlast_removals(self, faulty_node: str, client: Client) -> None:
         """Store messages that no request of this round may remove any more."""
         while (remaining_s := self._last_removal_at + self._bound_s - self._recorder.now()) > 0:
-            await trio.sleep(remaining_s)
+            await pace(remaining_s, why="the time of the last removal runs out")
         async with trio.open_nursery() as nursery:
             for stream in STREAMS:
                 if stream.host != faulty_node:

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from tests.kit.eventually import eventually, every
+from tests.kit.eventually import eventually, every, pace
 from tests.kit.jetstream import header_block
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 
@@ -94,7 +94,7 @@ class Measurement:
             await observer.client.subscribe(ELECTED)
             await self._publish(f"before {number}", via=survivor)
             before = await self._await_arrivals(f"before {number}")
-            await trio.sleep(random.Random(number).uniform(0, PULL_AGE_MAX_S))
+            await pace(random.Random(number).uniform(0, PULL_AGE_MAX_S), why="varies the age of the open pulls")
             killed_s = time.time()
             await cluster.kill(leader)
             stored_s = await self._publish(f"after {number}", via=survivor)

@@ -15,7 +15,7 @@ HERE = Path(__file__).parent
 
 def client_command(name):
     if name == "nats-py":
-        return [sys.executable, str(HERE / "python_client.py")]
+        return [sys.executable, "-m", "tests.faults.planned.python_client"]
     program = REPOSITORY / ".tools/bin/planned-events-client"
     subprocess.run(["go", "build", "-C", HERE / "go_client", "-o", program], check=True)
     return [str(program)]

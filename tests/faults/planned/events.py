@@ -10,7 +10,7 @@ import trio
 from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.faults.planned.clients import running_clients
 from tests.kit.deployments import deployment
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.ports import free_ports
 
 STREAMS = {
@@ -101,7 +101,7 @@ class Events:
         """Return the reports of clients that have run through `count` events of a kind."""
         async with running_clients(commands, [f"nats://{address}" for address in self.addresses.values()]) as reports:
             for number in range(count):
-                await trio.sleep(PAUSE_S)
+                await pace(PAUSE_S, why="the clients run between two events")
                 print(f"{time.strftime('%X')}.{time.time() % 1 * 1000:03.0f} {event} {number}", flush=True)
                 await getattr(self, event)(number)
         return reports

@@ -16,6 +16,8 @@ import nats
 from nats.js.api import ConsumerConfig, ObjectMeta, ObjectMetaOptions
 from nats.js.errors import DigestMismatchError, NotFoundError
 
+from tests.kit.eventually import eventually, pace
+
 TIMEOUT_S = 5
 PAUSE_S = 0.02
 AFTERMATH_S = 8
@@ -85,7 +87,7 @@ class Workload:
     async def repeat(self, pause_s, step):
         for number in itertools.takewhile(lambda _: not self.is_stopping, itertools.count(1)):
             await step(number)
-            await asyncio.sleep(pause_s)
+            await pace(pause_s, why="the rate of the load")
 
     async def publish(self, number):
         if await self.attempt("publish", self.js.publish("orders.py", stamp(number))):
@@ -147,7 +149,7 @@ class Workload:
                 continue
             except Exception as error:
                 self.record("pull", start, error)
-                await asyncio.sleep(PAUSE_S)
+                await pace(PAUSE_S, why="a client backs off after an error")
                 continue
             (number, sent), meta = parse(message.data), message.metadata
             error = Exception("redelivered") if meta.num_delivered > 1 else None
@@ -160,8 +162,8 @@ class Workload:
 
     async def await_all(self, name, sent, received):
         deadline = time.time() + 3 * TIMEOUT_S
-        while sent.difference(received) and time.time() < deadline:
-            await asyncio.sleep(PAUSE_S)
+        with contextlib.suppress(AssertionError):  # the report counts what is missing
+            await eventually(lambda: not sent.difference(received), within_s=3 * TIMEOUT_S)
         for _ in sent.difference(received):
             self.record(name, deadline, ViolationError("missing"))
 

@@ -30,6 +30,7 @@ from services.jetstream_node.cluster import leaders, membership
 from services.jetstream_node.storage import meta_store
 from services.shared.engine.events import Delivery
 from services.shared.subjects.tokens import overlap
+from tests.kit.eventually import eventually, pace
 from tests.property.meta.node import Node
 from tests.property.meta.raft_model import META, InvariantError, RaftModel
 
@@ -169,7 +170,7 @@ class Simulation:
                     if node.worker is not None:
                         node.worker.poll(group, now, completed_change)
             self._check_invariants()
-            await trio.sleep(STEP_S)
+            await pace(STEP_S, why="a tick of the simulated clock")
 
     def _check_invariants(self) -> None:
         """Check that equal applied indexes imply equal meta state, and that no group ID is reused for another stream."""
@@ -209,7 +210,7 @@ class Simulation:
         """Send an API request through a random node. Return the response, or None on timeout."""
         running = [number for number, node in self.nodes.items() if node.worker is not None]
         if not running:
-            await trio.sleep(0.5)
+            await pace(0.5, why="a client backs off while no node runs")
             return None
         inbox = b"_INBOX.%d" % next(self._numbers)
         sender, receiver = trio.open_memory_channel[bytes](100)
@@ -235,7 +236,7 @@ class Simulation:
         while True:
             description = str(next(self._numbers))
             config = {"name": name, "subjects": [f"{name}.>"], "description": description}
-            await trio.sleep(self.rng.uniform(0.1, 6.0))
+            await pace(self.rng.uniform(0.1, 6.0), why="the rate of the load")
             replicas = self.rng.choice((1, 3, 3))
             operation = self.rng.choice(
                 ("UPDATE", "UPDATE", "PEER.REMOVE", "CANCEL_MOVE", "LEADER.STEPDOWN", "INFO", "DELETE")
@@ -268,7 +269,7 @@ class Simulation:
     async def _inject_faults(self, nursery: trio.Nursery) -> None:
         pause_s = self.rng.choice((0.5, 2.0, 8.0))
         while True:
-            await trio.sleep(self.rng.uniform(0, pause_s))
+            await pace(self.rng.uniform(0, pause_s), why="the rate of the faults")
             number = self.rng.choice(sorted(self.nodes))
             node = self.nodes[number]
             match self.rng.choice(
@@ -315,9 +316,9 @@ class Simulation:
             async with trio.open_nursery() as workload:
                 for number in range(self.rng.randint(2, 5)):
                     workload.start_soon(self._run_client, f"S{number}")
-                await trio.sleep(self.rng.uniform(0, 10))
+                await pace(self.rng.uniform(0, 10), why="the clients start before the faults")
                 workload.start_soon(self._inject_faults, nursery)
-                await trio.sleep(FAULT_PHASE_S)
+                await pace(FAULT_PHASE_S, why="the length of the faults")
                 workload.cancel_scope.cancel()
             self.log("all faults healed")
             self._partitions.clear()
@@ -332,15 +333,31 @@ class Simulation:
             # Creating a stream proves that the meta group has recovered.
             last = self.expected["LAST"] = Expected(exists=True, replicas=3)
             config = {"name": "LAST", "subjects": ["LAST.>"], "num_replicas": last.replicas}
-            while (response := await self.request("STREAM.CREATE.LAST", **config)) is None or "error" in response:
-                if trio.current_time() > healed + SETTLE_S:
-                    raise InvariantError(f"could not create a stream within {SETTLE_S:.0f} s: {response}")
-                await trio.sleep(0.25)
-            while problem := self.convergence_error():
-                if trio.current_time() > healed + SETTLE_S:
-                    raise InvariantError(f"not converged after {SETTLE_S:.0f} s: {problem}")
-                await self._cancel_evacuations()
-                await trio.sleep(0.25)
+            response = problem = None
+
+            async def create() -> bool:
+                nonlocal response
+                response = await self.request("STREAM.CREATE.LAST", **config)
+                return response is not None and "error" not in response
+
+            async def has_converged() -> bool:
+                nonlocal problem
+                if problem := self.convergence_error():
+                    await self._cancel_evacuations()
+                return not problem
+
+            await eventually(
+                create,
+                within_s=SETTLE_S,
+                poll_s=0.25,
+                error=lambda: InvariantError(f"could not create a stream within {SETTLE_S:.0f} s: {response}"),
+            )
+            await eventually(
+                has_converged,
+                within_s=healed + SETTLE_S - trio.current_time(),
+                poll_s=0.25,
+                error=lambda: InvariantError(f"not converged after {SETTLE_S:.0f} s: {problem}"),
+            )
             self.stats.settled_s = trio.current_time() - healed
             self.stats.entries = len(self.groups.by_number[META].log)
             nursery.cancel_scope.cancel()

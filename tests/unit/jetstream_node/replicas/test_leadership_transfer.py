@@ -20,6 +20,7 @@ from services.shared.config.options.accounts import AccountJetStream
 from services.shared.engine.operations import CompleteTransfer, ConfirmLeadership
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from tests.kit.eventually import pace
 
 ME, OTHER, GROUP = 1, 2, 7
 
@@ -38,7 +39,7 @@ async def begin_transfer(nursery, *, is_claimed: bool = True, wait_requests=None
 @pytest.mark.parametrize(("is_claimed", "delay_s"), [(True, 0), (False, ACK_GRACE_S)])
 async def test_input_stops_before_the_transfer_and_resumes_if_it_fails(nursery, autojump_clock, is_claimed, delay_s):
     transfers, leaders, parts = await begin_transfer(nursery, is_claimed=is_claimed)
-    await trio.sleep(delay_s + 0.001)
+    await pace(delay_s + 0.001, why="the grace for acks ends")
     completion = call.store.operate_nowait(CompleteTransfer(GROUP, forwards_pulls=is_claimed))
     confirmation = call.store.operate(ConfirmLeadership(GROUP))
     assert parts.mock_calls == [call.claims.suspend(GROUP), call.lifecycle.drain(GROUP), confirmation, completion]
@@ -52,10 +53,10 @@ async def test_input_stops_before_the_transfer_and_resumes_if_it_fails(nursery, 
 @pytest.mark.parametrize(("has_quorum", "term"), [(True, 1), (False, None)])
 async def test_handover_counts_for_a_limited_time_if_a_quorum_confirms_it(nursery, autojump_clock, has_quorum, term):
     transfers, leaders, _ = await begin_transfer(nursery, has_quorum=has_quorum)
-    await trio.sleep(HANDOVER_S * 0.9)
+    await pace(HANDOVER_S * 0.9, why="the handover still counts")
     leaders.update(GROUP, OTHER, term=2)
     assert transfers.handed_over_term(GROUP) == term
-    await trio.sleep(HANDOVER_S * 0.2)
+    await pace(HANDOVER_S * 0.2, why="the handover expires")
     assert transfers.handed_over_term(GROUP) is None
 
 
@@ -74,9 +75,9 @@ async def test_settled_transfer_goes_on_only_after_the_flush(nursery):
 
 async def test_transfer_waits_a_limited_time_for_accepted_requests(nursery, autojump_clock):
     _, leaders, parts = await begin_transfer(nursery, wait_requests=lambda group: trio.sleep_forever())
-    await trio.sleep(REQUESTS_TIMEOUT_S * 0.9)
+    await pace(REQUESTS_TIMEOUT_S * 0.9, why="the requests still have time")
     assert leaders.is_serving_leader(GROUP) and not parts.store.operate_nowait.called
-    await trio.sleep(REQUESTS_TIMEOUT_S * 0.2)
+    await pace(REQUESTS_TIMEOUT_S * 0.2, why="their time runs out")
     parts.store.operate_nowait.assert_called_once()
 
 
@@ -85,7 +86,7 @@ async def test_lost_leadership_ends_the_preparation(nursery, autojump_clock):
     await wait_all_tasks_blocked()
     leaders.update(GROUP, OTHER, term=2)
     transfers.on_leader_change(GROUP)
-    await trio.sleep(2 * REQUESTS_TIMEOUT_S)
+    await pace(2 * REQUESTS_TIMEOUT_S, why="a time-out would have fired")
     assert not parts.store.operate_nowait.called
 
 
