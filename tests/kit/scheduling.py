@@ -68,3 +68,13 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_runtest_makereport(item, call):
+    """Stop at Ctrl-C, which trio wraps in an exception group that pytest takes for a failure."""
+    if (
+        call.excinfo
+        and call.excinfo.errisinstance(BaseExceptionGroup)
+        and call.excinfo.group_contains(KeyboardInterrupt)
+    ):
+        item.session.shouldstop = "interrupted"

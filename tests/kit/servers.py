@@ -203,9 +203,10 @@ class Server:
         has one thread, which goes back to sleep only when it has copied the lines of all channels to the log. A
         supervisor that stays busy, for example with a flood of traces, is not waited for beyond a time limit.
         """
-        deadline = time.monotonic() + LOG_TIMEOUT_S
-        while _is_busy(self.pid) and time.monotonic() < deadline:
-            time.sleep(POLL_S)
+        with suppress(TimeoutError):
+            eventually_blocking(
+                lambda: not _is_busy(self.pid), within_s=LOG_TIMEOUT_S, poll_s=POLL_S, error=TimeoutError
+            )
 
     @property
     def is_ready(self) -> bool:
