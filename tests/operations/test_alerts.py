@@ -5,6 +5,8 @@ import re
 import shutil
 from urllib.parse import quote
 
+import yaml
+
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY
@@ -33,12 +35,17 @@ def until_firing(*names):
     eventually_blocking(lambda: set(names) <= alerts('{alertstate="firing"}'), within_s=180, what=f"{names} to fire")
 
 
-def test_promtool_covers_every_rule():
+def test_promtool_covers_every_rule(tmp_path):
+    """Each test gets only its own rule. promtool would evaluate all of them at every step, in one test for a week."""
     run(find_tool("promtool"), "check", "config", "prometheus.yml", cwd=PROMETHEUS)
-    run(find_tool("promtool"), "test", "rules", "alerts.test.yml", cwd=PROMETHEUS)
-    assert re.findall(r"- alert: (\w+)", RULES) == re.findall(
-        r"- alertname: (\w+)", (PROMETHEUS / "alerts.test.yml").read_text()
-    )
+    [group], suite = yaml.safe_load(RULES)["groups"], yaml.safe_load((PROMETHEUS / "alerts.test.yml").read_text())
+    for rule, test in zip(group["rules"], suite["tests"], strict=True):
+        assert {case["alertname"] for case in test["alert_rule_test"]} == {rule["alert"]}
+        assert any(case.get("exp_alerts") for case in test["alert_rule_test"]), rule["alert"]
+        (folder := tmp_path / rule["alert"]).mkdir()
+        (folder / "alerts.yml").write_text(yaml.safe_dump({"groups": [group | {"rules": [rule]}]}))
+        (folder / "test.yml").write_text(yaml.safe_dump(suite | {"tests": [test]}))
+    run(find_tool("promtool"), "test", "rules", *tmp_path.glob("*/test.yml"))
 
 
 def monitored_cluster(folder):
