@@ -16,7 +16,8 @@ from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import REPOSITORY
 from tests.kit.tools import find_tool
 
-INSTALLED = REPOSITORY / ".tools" / "installed"
+# A container must mount the real path, because the first line of each installed script names it.
+INSTALLED = (REPOSITORY / ".tools" / "installed").resolve()
 MONITORS = (8222, 8223, 8224)
 _FORWARDER = """#!{python} -IS
 import json, os, socket, sys
