@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import shutil
+import signal
 import subprocess
+import tempfile
 import termios
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -14,8 +17,10 @@ from pathlib import Path
 
 import trio
 
+from tests.kit.eventually import eventually
 from tests.kit.raw_client import RawClient, open_connection
-from tests.kit.servers import REPOSITORY, Server
+from tests.kit.servers import REPOSITORY, Server, find_natsfleet
+from tests.kit.warm_starts import warm_starts
 
 TOOL_TIMEOUT_S = 60.0
 
@@ -60,26 +65,42 @@ class Tool:
         self, *args: str, stdin: bytes = b"", fails: bool = False, within_s: float = TOOL_TIMEOUT_S
     ) -> ToolResult:
         """Run the tool to completion. Assert that it exits with 0, or with an error if `fails` is set."""
+        can_fork = self._command[0] == find_natsfleet() and not stdin and "LD_PRELOAD" not in self._environment
         try:
             with trio.fail_after(within_s):
-                process = await trio.run_process(
-                    [*self._command, *args],
-                    stdin=stdin,
-                    capture_stdout=True,
-                    capture_stderr=True,
-                    check=False,
-                    env=self._environment,
-                    cwd=self.home,
-                )
+                code, out, err = await (self._fork(args) if can_fork else self._execute(args, stdin))
         except trio.TooSlowError:
             raise AssertionError(f"{self._command[0]} {args} did not exit within {within_s} s") from None
-        result = ToolResult(
-            code=process.returncode,
-            out=process.stdout.decode(errors="replace"),
-            err=process.stderr.decode(errors="replace"),
-        )
+        result = ToolResult(code=code, out=out.decode(errors="replace"), err=err.decode(errors="replace"))
         assert (result.code != 0) == fails, f"{args} exited with {result.code}:\n{result.text}"
         return result
+
+    async def _execute(self, args: Sequence[str], stdin: bytes) -> tuple[int, bytes, bytes]:
+        process = await trio.run_process(
+            [*self._command, *args],
+            stdin=stdin,
+            capture_stdout=True,
+            capture_stderr=True,
+            check=False,
+            env=self._environment,
+            cwd=self.home,
+        )
+        return process.returncode, process.stdout, process.stderr
+
+    async def _fork(self, args: Sequence[str]) -> tuple[int, bytes, bytes]:
+        """Run `natsfleet` without the imports of a cold start, which take longer than most of its commands."""
+        with tempfile.TemporaryDirectory(prefix="natsfleet-command-") as folder:
+            out, err = Path(folder, "out"), Path(folder, "err")
+            arguments = map(os.fspath, (*self._command[1:], *args))
+            process = warm_starts().start(
+                *arguments, environment=self._environment, cwd=self.home, output=out, errors=err
+            )
+            try:
+                await eventually(lambda: process.poll() is not None, within_s=math.inf)
+            finally:
+                process.send_signal(signal.SIGKILL)
+                code = process.wait()
+            return code, out.read_bytes(), err.read_bytes()
 
     @asynccontextmanager
     async def running(self, *args: str) -> AsyncIterator[RunningTool]:

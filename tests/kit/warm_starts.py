@@ -1,12 +1,12 @@
 """A fork server that starts `natsfleet` commands from an interpreter with all modules already imported.
 
 Loading Python, trio and natsfleet takes ten times as long as the rest of startup, and thousands of tests start servers.
-Each fork runs the full command with its own arguments, environment, output and session. Startup tests and tools run the
-real executable.
+Each fork runs the full command with its own arguments, environment, output and session. Startup tests, and commands that
+run in the background, use the real executable.
 
-When run as a program, this reads one JSON line `{arguments, environment, cwd, output, exit, network}` per command and
-replies with the pid. The exit code (negative for a signal) is later written to the file named by `exit`. At EOF, all
-remaining children are killed.
+When run as a program, this reads one JSON line `{arguments, environment, cwd, output, errors, exit, network}` per
+command and replies with the pid. The exit code (negative for a signal) is later written to the file named by `exit`. At
+EOF, all remaining children are killed.
 """
 
 from __future__ import annotations
@@ -85,15 +85,25 @@ class ForkServer:
         )
 
     def start(
-        self, *arguments: str, environment: dict[str, str], cwd: Path, output: Path, network: str = ""
+        self,
+        *arguments: str,
+        environment: dict[str, str],
+        cwd: Path,
+        output: Path,
+        errors: Path | None = None,
+        network: str = "",
     ) -> ForkedProcess:
-        """Run `natsfleet ARGUMENTS...`, optionally in a network namespace, with stdout and stderr written to `output`."""
+        """Run `natsfleet ARGUMENTS...`, optionally in a network namespace.
+
+        Its stdout goes to `output`, and so does its stderr unless `errors` names another file.
+        """
         exit_file = output.with_suffix(".exit")
         request = {
             "arguments": arguments,
             "environment": environment,
             "cwd": str(cwd),
             "output": str(output),
+            "errors": str(errors or output),
             "exit": str(exit_file),
             "network": network,
         }
@@ -173,11 +183,12 @@ def run(request: dict[str, Any]) -> NoReturn:
             enter_network(request["network"])
         os.setsid()
         os.chdir(request["cwd"])
-        output = os.open(request["output"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
+        output, errors = os.open(request["output"], flags), os.open(request["errors"], flags)
         devnull = os.open(os.devnull, os.O_RDONLY)
-        for descriptor, source in ((0, devnull), (1, output), (2, output)):
+        for descriptor, source in ((0, devnull), (1, output), (2, errors)):
             os.dup2(source, descriptor)
-        os.closerange(3, max(output, devnull) + 1)
+        os.closerange(3, max(output, errors, devnull) + 1)
         os.environ.clear()
         os.environ.update(request["environment"])
         sys.argv = ["natsfleet", *request["arguments"]]
