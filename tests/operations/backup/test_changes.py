@@ -154,11 +154,11 @@ async def test_bucket_keeps_every_key_while_it_is_overwritten(commands, js):
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(overwrite)
-        for _ in range(3):
-            await commands.run("backup")
+        runs = []
+        while len(runs) < 3 or written <= 120:
+            runs.append((await commands.run("backup"))["run"])
         nursery.cancel_scope.cancel()
-    assert written > 120
-    for run in (1, 2, 3):
+    for run in runs:
         await commands.run("restore", "--replace", f"--run={run}")
         assert sorted(each.subject for each in await read_stream(js, "S")) == sorted(f"S.{key}" for key in range(40))
 

@@ -9,6 +9,7 @@ from msgspec.json import encode
 from services.shared.backup.plans import STAGING_HEADER, Staging
 from services.shared.wire.jetstream_values import STAGED_KEY
 from tests.durability.operated import ACCOUNTS, OperatedCluster
+from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block, jetstream_client
 from tests.kit.planted_errors import PlantedErrors
 from tests.kit.ports import free_ports
@@ -44,6 +45,7 @@ async def test_swap_fails_no_publish(fleet, tmp_path, count):
         async with trio.open_nursery() as nursery:
             for node, stream in acks:
                 nursery.start_soon(publish, node, stream)
+            await eventually(lambda: min(map(len, acks.values())) >= 50, within_s=60, what="acks before the swap")
             await commands.run("restore", "--replace")
             restored.set()
         for stream in streams:
