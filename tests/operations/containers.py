@@ -18,6 +18,8 @@ from tests.kit.eventually import eventually_blocking
 from tests.operations.host import INSTALLED
 from tests.operations.image import TOOLS, USER_ID
 
+_LISTEN = "0A"
+
 
 class Mount(NamedTuple):
     """`source` is the host's directory or file, also for a named volume."""
@@ -123,6 +125,14 @@ class Container:
     @property
     def is_running(self):
         return self.process is not None and self.process.poll() is None
+
+    @property
+    def is_listening(self):
+        """Whether its network has an open TCP port."""
+        with suppress(OSError):
+            tables = Path(f"/proc/{self.pid}/net").glob("tcp*")
+            return any(line.split()[3] == _LISTEN for table in tables for line in table.read_text().splitlines())
+        return False
 
     def logs(self):
         return self._log.read_text()

@@ -2,6 +2,7 @@
 
 import os
 
+from tests.kit.eventually import eventually_blocking
 from tests.kit.tools import find_tool
 from tests.operations.compose_project import ComposeProject
 from tests.operations.engine import SERVICE_LABEL, Engine
@@ -61,6 +62,12 @@ class EmulatedCompose(ComposeProject):
         if config is not None:
             self._engine.hostnames = {name: service.get("hostname", "") for name, service in config["services"].items()}
         super().up(config, **options)
+
+    def until_healthy(self, *names):
+        """A health check starts Python, so none runs before the server has opened a port."""
+        for container in (self.containers[name] for name in names):
+            eventually_blocking(lambda each=container: each.is_listening or not each.is_running, what="an open port")
+        super().until_healthy(*names)
 
     def start(self, name):
         self._engine.start(self._records[name])
