@@ -1,18 +1,21 @@
 """`rolling-upgrade compose --apply`: changed definitions, settings and secrets, and their rollback."""
 
+import itertools
 import json
 import re
+import shutil
+from contextlib import contextmanager
 
 import pytest
 
 from tests.kit.eventually import eventually_blocking
-from tests.operations.compose_project import ROLLING_UPGRADE
-from tests.operations.host import MONITORS, get_page, message_count, nats, until_healthy
+from tests.operations.host import MONITORS, fake_program, get_page, message_count, nats, until_healthy, write_program
 from tests.operations.workload import run_under_load
 
 NODES = ("n1", "n2", "n3")
 ROLES = "docker-compose.yml:deploy/compose/roles.yml"
 OTHER_ROUTE_PASSWORD = "cluster { authorization { password: other } }"
+OTHER_ROUTE_USER = "cluster { authorization { user: other } }"
 
 
 def override(project, names=NODES, **options):
@@ -138,22 +141,54 @@ def test_settings_with_which_a_node_does_not_start_are_rolled_back(checkout):
     run_under_load(fail, has_edge=False)
 
 
+def until_split():
+    eventually_blocking(lambda: any(get_page(port, "/healthz").status != 200 for port in MONITORS), what="the split")
+
+
+@contextmanager
+def after_each_reload(project, action):
+    """Yield a PATH on which `docker` calls `action` before it returns from a node's reload."""
+    docker, folder = shutil.which("docker", path=project.environment.get("PATH")), project.folder / "wrapper"
+    script = f'#!/bin/sh\n"{docker}" "$@" || exit\ncase "$*" in *admin*reload*) after-reload >/dev/null ;; esac\n'
+    write_program(folder / "docker", script)
+    with fake_program(folder / "after-reload", lambda *_: action()) as path:
+        yield path
+
+
 def test_reload_that_splits_the_cluster_is_rolled_back(checkout):
     project, settings = checkout, checkout.folder / "local/own.conf"
     settings.write_text("max_payload: 2MB")
     project.up()
-    before = project.container_ids()
-    settings.write_text("cluster { authorization { user: other } }")
-    # The nodes may notice the split only after the command has ended.
-    result = project.run(
-        "bash", "-c", f"{ROLLING_UPGRADE} compose --apply --allow-change=route_login --timeout=10 || true"
-    )
-    if "rolling back" not in result:
-        eventually_blocking(lambda: any(get_page(port, "/healthz").status != 200 for port in MONITORS))
-        project.rolling_upgrade("--rollback")
-    until_healthy()
+    before, reloads = project.container_ids(), itertools.count(1)
+
+    def let_nodes_notice():
+        """Without this, the command may end before any node has missed its peers."""
+        if next(reloads) == len(NODES) and settings.read_text() == OTHER_ROUTE_USER:
+            until_split()
+
+    settings.write_text(OTHER_ROUTE_USER)
+    with after_each_reload(project, let_nodes_notice) as path:
+        output = project.rolling_upgrade("--apply", "--allow-change=route_login", "--timeout=20", fails=True, PATH=path)
+    assert "not healthy after the reload" in output and "All nodes run their previous build again" in output
     assert (settings.read_text(), project.container_ids()) == ("max_payload: 2MB", before)
     assert settings.with_suffix(".conf.rejected").stat().st_mode == settings.stat().st_mode
+    until_healthy()
+
+
+def test_rollback_heals_a_cluster_that_has_split_since_the_change(checkout):
+    project, settings = checkout, checkout.folder / "local/own.conf"
+    settings.write_text("max_payload: 2MB")
+    project.up()
+    before = project.container_ids()
+    settings.write_text("max_payload: 3MB")
+    project.rolling_upgrade("--apply")
+    settings.write_text(OTHER_ROUTE_USER)
+    for name in NODES:
+        project.compose("exec", "-T", name, "natsfleet", "admin", "reload")
+    until_split()
+    project.rolling_upgrade("--rollback")
+    until_healthy()
+    assert (settings.read_text(), project.container_ids()) == ("max_payload: 2MB", before)
 
 
 def test_nodes_move_into_one_container_per_role_and_back(checkout):
