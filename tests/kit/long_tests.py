@@ -9,6 +9,7 @@ import re
 
 _PATTERNS = (
     r"test_alerts_are_quiet_when_idle_and_fire_in_drills",
+    r"test_backups\.py::test_nats_server_backup_is_restored_exactly\[2\.1[12]\]",
     r"test_compose\.py::test_mqtt_device_reports_to_the_hub_and_keeps_its_session\[\]",
     r"test_compose\.py::test_operator_mode_serves_an_edge_site_and_accounts_from_nsc\[operator\]",
     r"test_compose\.py::test_roles_rejoin_after_a_restart_of_their_networks_holder",
@@ -21,6 +22,8 @@ _PATTERNS = (
     r"test_each_run_has_its_own_deletions",
     r"test_handed_over_data\.py::test_(copies.*\[nodes\]|moved|replacement)",
     r"test_image\.py::test_service_definition_needs_only_another_image\[natsfleet-(wget|file over|volume|store|the )",
+    r"test_image\.py::test_service_definition_needs_only_another_image\[natsfleet-(no command\]|-js|long |flags with)",
+    r"test_image\.py::test_token_protects_a_container_without_a_command\[secret\]",
     r"test_killed_backup_resumes_and_restores_a_cluster_onto_empty_nodes\[s3\]",
     r"test_lab\.py::(test_edge_site_delivers_over_a_slow_link|.*\[(ipv6|both|ws|wss|gateway)\])",
     r"test_large_object_round_trip\[1\]",

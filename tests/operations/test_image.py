@@ -198,6 +198,7 @@ def test_file_over_the_service_configuration_applies_without_a_token(project):
     assert "Authorization Violation" in nats("publish", "a", "b", fails=True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("more", [{}, {"read_only": True}], ids=["writable", "read_only"])
 @pytest.mark.parametrize("fleet", ["", 'fleet { data_dir: "/data/elsewhere" }'], ids=["plain", "data_dir"])
 def test_health_check_follows_the_roles_without_a_monitoring_port(project, more, fleet):
@@ -234,6 +235,7 @@ def test_store_of_root_is_explained_or_taken_over(project):
     assert container.execute("stat", "-c", "%u", "/proc/1").stdout.strip() == str(USER_ID)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("image", ["natsfleet", "natsfleet:start-as-root"])
 @pytest.mark.parametrize(("flags", "target"), [("-sd /data", "/data"), ("", "/tmp/nats")])
 def test_volume_of_nats_server_is_left_untouched(project, image, flags, target):
