@@ -1,8 +1,10 @@
 """MQTT devices on the `make cluster` deployment, which reconnect to the next node whenever their connection ends."""
 
 import itertools
+import math
 import shutil
 import threading
+import time
 from collections import Counter
 from contextlib import contextmanager, suppress
 
@@ -32,13 +34,20 @@ def _stay_connected(client, ports, stop):
 
 
 @contextmanager
-def mqtt_workload():
-    """Publish with QoS 2 to a persistent session, and check afterwards that it has received each message once."""
+def mqtt_workload(*, rate=math.inf):
+    """Publish with QoS 2 to a persistent session, and check afterwards that it has received each message once.
+
+    `rate` limits the messages per second.
+    """
     received, completed, subscribed = Counter(), [], threading.Event()
     is_publishing, stop, sent = threading.Event(), threading.Event(), []
+    due_s = 0.0
 
     def publish_next():
-        if is_publishing.is_set() and publisher.is_connected() and len(sent) == len(completed):
+        nonlocal due_s
+        is_ready = is_publishing.is_set() and publisher.is_connected() and len(sent) == len(completed)
+        if is_ready and time.monotonic() >= due_s:
+            due_s = time.monotonic() + 1 / rate
             sent.append(b"%d" % len(sent))
             publisher.publish("upgrade/commands", sent[-1], 2)
 

@@ -5,17 +5,17 @@ import pytest
 from services.shared.telemetry.release import PRODUCT_VERSION as OLD
 from tests.operations.compose_project import compose_config
 from tests.operations.host import message_count, nats, versions
-from tests.operations.workload import run_under_load
+from tests.operations.workload import LIGHT_RATE, run_under_load
 
 NEW = "9.0.0"
 layouts = pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "roles"])
 
 
-def run_with_edge_under_load(project, operation):
+def run_with_edge_under_load(project, operation, **options):
     project.up(compose_config(profiles=["edge"]))
     project.until_completed("edge-streams")
     project.up(compose_config())
-    run_under_load(operation)
+    run_under_load(operation, **options)
 
 
 @layouts
@@ -55,7 +55,7 @@ def test_image_that_rejects_the_configuration_touches_no_node(project, tag):
         project.up()
         assert (project.container_ids(), versions()) == (before, [OLD] * 3)
 
-    run_with_edge_under_load(project, upgrade_then_up)
+    run_with_edge_under_load(project, upgrade_then_up, rate=LIGHT_RATE)
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])

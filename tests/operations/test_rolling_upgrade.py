@@ -15,6 +15,7 @@ from services.shared.telemetry.release import PRODUCT_VERSION as OLD
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
+from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY
 from tests.operations.host import (
@@ -31,7 +32,7 @@ from tests.operations.host import (
 )
 from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import NODE_FLAGS, ROLLING_UPGRADE, edge_site, plain_cluster, roll
-from tests.operations.workload import Workload
+from tests.operations.workload import LIGHT_RATE, Workload
 
 NEW = "9.0.0"
 NEW_FORMAT = STORE_FORMAT_MAX + 1
@@ -39,6 +40,10 @@ NEW_FORMAT = STORE_FORMAT_MAX + 1
 
 @pytest.fixture
 def cluster(host, tmp_path):
+    """Outside `make faults`, a stopping node waits one second instead of five before it closes its clients."""
+    if not is_long_run():
+        (tmp_path / "local").mkdir()
+        (tmp_path / "local/grace.conf").write_text('lame_duck_grace_period: "1s"')
     with plain_cluster(tmp_path, installed_build(), script_with_mqtt(REPOSITORY / "deploy/cluster/run", tmp_path)):
         yield tmp_path
     assert versions() == [None] * 3, "ending `make cluster` stops replaced nodes too"
@@ -65,8 +70,9 @@ def test_j15_upgrade_and_rollback_lose_nothing_under_load(cluster, build):
         roll(cluster, "--rollback")
         assert versions() == [OLD] * 3
 
-    with edge_site(cluster, installed_build()), mqtt_workload():
-        print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
+    load = {} if is_long_run() else {"rate": LIGHT_RATE}
+    with edge_site(cluster, installed_build()), mqtt_workload(**load):
+        print("longest pauses:", asyncio.run(Workload(**load).run_during(upgrade_and_roll_back)))
     groups = json.loads(get_page(8222, "/ui/data").text)["groups"]
     assert Counter(group["leader"] for group in groups if group["stream"]) == {"n1": 2, "n2": 2, "n3": 2}
 

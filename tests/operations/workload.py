@@ -12,7 +12,7 @@ from nats.js.api import ConsumerConfig
 
 from tests.kit.eventually import eventually_in_asyncio, rate_limited_count
 
-RATE = 50
+RATE, LIGHT_RATE = 50, 15
 TIMEOUT_S = 0.5
 PAUSE_MAX_S = 3
 HUB = [f"nats://127.0.0.1:{port}" for port in (4222, 4223, 4224)]
@@ -20,10 +20,10 @@ TRANSIENT = (nats.errors.Error, TimeoutError)
 
 
 class Workload:
-    """`options` are those of `nats.connect`."""
+    """`rate` is the messages per second of each publisher and of the requester. `options` are those of `nats.connect`."""
 
-    def __init__(self, *, has_edge=True, **options):
-        self._has_edge, self._options = has_edge, options
+    def __init__(self, *, has_edge=True, rate=RATE, **options):
+        self._has_edge, self._rate, self._options = has_edge, rate, options
         self._clients = []
         self._is_publishing = True
         self._times = defaultdict(list)
@@ -120,7 +120,7 @@ class Workload:
 
     async def _publish(self, activity, js, subject):
         number = 1
-        async for _ in rate_limited_count(RATE):
+        async for _ in rate_limited_count(self._rate):
             with suppress(*TRANSIENT):
                 await js.publish(subject, b"%d" % number, timeout=TIMEOUT_S, headers={"Nats-Msg-Id": str(number)})
                 self._count(activity, number)
@@ -129,13 +129,13 @@ class Workload:
                     return
 
     async def _pull(self, subscription):
-        async for _ in rate_limited_count(10 * RATE):
+        async for _ in rate_limited_count(10 * self._rate):
             with suppress(*TRANSIENT):
                 for message in await subscription.fetch(1, timeout=TIMEOUT_S):
                     await self._on_message("pull", message)
 
     async def _request(self, client):
-        async for number in rate_limited_count(RATE):
+        async for number in rate_limited_count(self._rate):
             with suppress(*TRANSIENT):
                 self._count("request", (await client.request("echo", b"%d" % number, timeout=TIMEOUT_S)).data)
 
