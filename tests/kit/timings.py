@@ -2,7 +2,7 @@
 
 Each line has the wall seconds, the CPU seconds and the test's ID, separated by tabs. Both times include the fixtures, so
 a shared server's start counts for the first test that uses it. The CPU time is that of pytest's worker and of all the
-processes below it. It lacks a process that has outlived its parent, such as a role of a killed node.
+processes below it. It lacks a process that has outlived its parent, unless the fork server has adopted it.
 """
 
 import os

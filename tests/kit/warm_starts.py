@@ -11,6 +11,7 @@ EOF, all remaining children are killed.
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import json
 import math
@@ -40,6 +41,7 @@ LAZY_IMPORTS = (
 )
 POLL_S = 0.003
 CLONE_NEWNET = 0x40000000
+PR_SET_CHILD_SUBREAPER = 36
 
 
 class ForkedProcess:
@@ -144,7 +146,8 @@ def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
     def reap(*_: Any) -> None:
         with suppress(ChildProcessError):
             while (child := os.waitpid(-1, os.WNOHANG))[0]:
-                path = exit_files.pop(child[0])
+                if (path := exit_files.pop(child[0], None)) is None:  # a role of a killed node
+                    continue
                 with suppress(FileNotFoundError):  # the test already removed the directory
                     Path(f"{path}.new").write_text(str(os.waitstatus_to_exitcode(child[1])))
                     os.replace(f"{path}.new", path)
@@ -167,8 +170,6 @@ def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
 
 def enter_network(name: str) -> None:
     """Move this process into a network namespace created by `ip netns`."""
-    import ctypes
-
     with open(f"/run/netns/{name}") as namespace:
         if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET) != 0:
             raise OSError(ctypes.get_errno(), f"cannot enter network namespace {name}")
@@ -208,5 +209,7 @@ def run(request: dict[str, Any]) -> NoReturn:
 
 
 if __name__ == "__main__":
+    # Adopt the roles of killed nodes, so that their CPU time counts for their test.
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
     preload()
     serve(sys.stdin.buffer, sys.stdout.buffer)
