@@ -48,9 +48,15 @@ def tree(path: str) -> ast.Module:
     return ast.parse(text(path), filename=path)
 
 
+@cache
+def nodes(path: str) -> list[ast.AST]:
+    """Return all nodes of a Python file."""
+    return list(ast.walk(tree(path)))
+
+
 def imports(path: str) -> Iterator[tuple[str, int]]:
     """Yield (module, line) for every import in a file. `from a import b` yields both `a` and `a.b`."""
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module is not None:

@@ -7,7 +7,7 @@ import re
 from configparser import ConfigParser
 from typing import Final
 
-from tests.tidy.repository import forbid, imports, module_name, paths, text, tree
+from tests.tidy.repository import forbid, imports, module_name, nodes, paths, text
 
 IO_MODULES: Final = frozenset(
     {
@@ -58,7 +58,7 @@ def _is_in_io_layer(path: str) -> bool:
 
 def _find_io_uses(path: str) -> list[str]:
     uses = [f"{name} (line {line})" for name, line in imports(path) if name.split(".")[0] in IO_MODULES]
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             name = f"{node.value.id}.{node.attr}"
             uses += [f"{name} (line {node.lineno})"] if name in IO_ATTRIBUTES else []

@@ -6,7 +6,7 @@ import ast
 import re
 from typing import Final
 
-from tests.tidy.repository import forbid, paths, text, tree
+from tests.tidy.repository import forbid, nodes, paths, text
 
 SKIP_MARKERS: Final = frozenset({"skip", "skipif", "xfail", "importorskip"})
 PYTHON_TESTS: Final = paths("tests", suffix=".py")
@@ -16,7 +16,7 @@ RUST_SOURCES: Final = paths("engine", "bench", suffix=".rs")
 def _uses(path: str, names: frozenset[str], *, modules: frozenset[str]) -> list[str]:
     return [
         f"{ast.unparse(node)} (line {node.lineno})"
-        for node in ast.walk(tree(path))
+        for node in nodes(path)
         if isinstance(node, ast.Attribute) and node.attr in names and ast.unparse(node.value).split(".")[0] in modules
     ]
 

@@ -66,15 +66,15 @@ def test_every_spec_file_is_used() -> None:
     """A file counts as used if code names it or reads its whole directory."""
     sources = [*paths("services", "tests", "bench", "spec", suffix=".py"), *paths("engine", suffix=".rs")]
     everything = "".join(text(path) for path in sources)
+    named = set(re.findall(r'["/]([^"/.]+)(?:\.\w+)?(?=")', everything))
     unused = {}
     for path in files():
         directory, _, name = path.rpartition("/")
         if not path.startswith("spec/") or path.endswith((".py", ".md")):
             continue
-        stem = name.partition(".")[0]
+        if name.partition(".")[0] in named:
+            continue
         reads_directory = re.search(rf'"{directory.removeprefix("spec/")}"|{re.escape(directory)}\b', everything)
-        if not re.search(rf'["/]{re.escape(stem)}(?:\.\w+)?"', everything) and not (
-            directory.count("/") and reads_directory and "glob(" in everything
-        ):
+        if not (directory.count("/") and reads_directory and "glob(" in everything):
             unused[path] = "is unused"
     forbid(unused)

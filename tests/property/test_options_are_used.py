@@ -6,8 +6,10 @@ Displaying an option does not count. Exceptions are listed with a reason, and a 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
 from functools import cache
 from importlib import import_module
+from multiprocessing import get_context
 from pathlib import Path
 from pkgutil import iter_modules
 
@@ -20,7 +22,7 @@ from services.shared.config.flags.overrides import FlagOverrides, apply_flags
 from services.shared.config.options.node import Options
 from tests.kit.attribute_reads import find_attribute_reads
 
-SERVICES = Path(__file__).resolve().parents[4] / "services"
+SERVICES = Path(__file__).resolve().parents[2] / "services"
 PASSIVE_MODULES = ("services.shared.config", "services.router.monitoring", "services.supervisor.log.banner")
 """Modules that only validate or display options."""
 
@@ -62,7 +64,9 @@ USED_DURING_LOAD = {
 @cache
 def unread() -> frozenset[str]:
     """Return the option fields that nothing outside `PASSIVE_MODULES` reads."""
-    reads = find_attribute_reads(SERVICES)
+    # mypy would leave millions of objects in this process, and change the settings of its garbage collector.
+    with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as process:
+        reads = process.submit(find_attribute_reads, SERVICES).result()
     return frozenset(
         f"{record.__name__}.{field_name}"
         for record in records()
