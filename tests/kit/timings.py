@@ -8,7 +8,6 @@ processes below it. It lacks a process that has outlived its parent, unless the 
 import os
 import time
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
@@ -16,15 +15,19 @@ FILE_VARIABLE = "TEST_TIMES"
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
+def read(path):
+    with open(path, "rb", buffering=0) as file:
+        return file.read()
+
+
 def tree_cpu_s(pid):
     """Return the CPU time of a process and its descendants, including those that have been waited for."""
     ticks, pids = 0, [pid]
     for each in pids:
         with suppress(FileNotFoundError, ProcessLookupError):  # it has just exited
-            fields = Path(f"/proc/{each}/stat").read_text().rpartition(")")[2].split()
-            ticks += sum(map(int, fields[11:15]))
-            for children in Path(f"/proc/{each}/task").glob("*/children"):
-                pids += children.read_text().split()
+            ticks += sum(map(int, read(f"/proc/{each}/stat").rpartition(b")")[2].split()[11:15]))
+            for thread in os.listdir(f"/proc/{each}/task"):
+                pids += map(int, read(f"/proc/{each}/task/{thread}/children").split())
     return ticks / CLOCK_TICKS
 
 

@@ -22,7 +22,7 @@ from tests.topology.scenarios import SCENARIOS, backup, large_object, pull, push
 from tests.topology.sites import run_at
 
 OWN_SCENARIOS = (dead_letters, key_order, api_reads_after_write, incremental_backup, step_downs)
-COSTLY_SCENARIOS = (large_object, push_with_flow_control, backup)
+COSTLY_SCENARIOS = (large_object, push_with_flow_control)
 """The gate runs a sample of these."""
 
 

@@ -18,6 +18,8 @@ SYSTEM, APP, OTHER, STRICT, LIMITED, EXPIRED, FOREIGN = (Issuer("account") for _
 SIGNING, SCOPED, UNKNOWN = (Issuer("account") for _ in range(3))
 USER, REVOKED = Issuer("user"), Issuer("user")
 NOW_S = int(time.time())
+FUTURE_S = NOW_S + 86_400
+"""A test can run long after its module was imported."""
 BEFORE, LATER = {"iat": NOW_S - 100}, {"iat": NOW_S}
 
 ALL_DAY = [{"start": "00:00:00", "end": "23:59:59"}, {"start": "23:00:00", "end": "22:59:59"}]
@@ -126,7 +128,7 @@ async def test_valid_jwt_is_accepted(shared_server: StartServer, dial: Dial, jwt
         pytest.param("", id="none"),
         pytest.param("eyJ", id="truncated"),
         pytest.param(user_jwt(USER, APP, members={"exp": NOW_S - 5}), id="expired"),
-        pytest.param(user_jwt(USER, APP, members={"nbf": NOW_S + 500}), id="not yet valid"),
+        pytest.param(user_jwt(USER, APP, members={"nbf": FUTURE_S}), id="not yet valid"),
         pytest.param(user_jwt(USER, APP)[:-6] + "AAAAAA", id="bad signature"),
         pytest.param(user_jwt(USER, APP) + "==", id="padded"),
         pytest.param(user_jwt(USER, APP, version=3), id="of a later version"),
@@ -254,7 +256,7 @@ async def test_reload_applies_jwt_changes(server_kind: ServerKind, dial: Dial) -
     start = operator_config(OPERATOR, system_account=SYSTEM.public)
     keys = {"signing_keys": [SIGNING.public]}
     before = {SYSTEM: ACCOUNTS[SYSTEM], APP: account_jwt(APP, OPERATOR, **keys), OTHER: account_jwt(OTHER, OPERATOR)}
-    after = {SYSTEM: ACCOUNTS[SYSTEM], APP: account_jwt(APP, OPERATOR, revocations={REVOKED.public: NOW_S + 1000})}
+    after = {SYSTEM: ACCOUNTS[SYSTEM], APP: account_jwt(APP, OPERATOR, revocations={REVOKED.public: FUTURE_S})}
     async with running_server(server_kind, config=start + resolver_preload_config(before)) as server:
         unaffected = await connect_as(server, dial, user_jwt(USER, APP))
         revoked = await connect_as(server, dial, user_jwt(REVOKED, APP), signer=REVOKED)

@@ -82,10 +82,10 @@ def test_garbage_collector_visits_few_objects_for_a_stream() -> None:
     count, machine = 1000, MetaStateMachine()
     registry = Registry({1: Account("A", 1, is_system=False, limits=None)})
     gc.collect()
-    before = len(gc.get_objects())
+    gc.freeze()  # From here on, the objects of earlier tests are neither counted nor freed.
     for index in range(1, count + 1):
         config = StreamConfig(name=f"S{index}", subjects=[f"orders.{index}.>"])
         registry.apply(machine.apply(index, entries.CreateStream("A", config, "t")))
     gc.collect()
     # What remains are the lists of subjects and of sources, and the pair of account and stream.
-    assert round((len(gc.get_objects()) - before) / count) == 3
+    assert round(len(gc.get_objects()) / count) == 3

@@ -16,7 +16,6 @@ def test_resume_freezes_existing_objects() -> None:
         assert gc.isenabled()
         assert gc.get_freeze_count() > frozen_before
     finally:
-        gc.unfreeze()
         gc.enable()
 
 
