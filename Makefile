@@ -96,7 +96,7 @@ cluster: server ## Build and start the three nodes of docker-compose.yml as plai
 	@exec deploy/cluster/run $(BIN)/natsfleet data/cluster
 
 LICENSE-THIRD-PARTY: deploy/write_notices.py engine/Cargo.lock | check-prerequisites
-	$(PYTHON) deploy/write_notices.py
+	MAKEFLAGS= $(PYTHON) deploy/write_notices.py
 
 # Installed as in the image, with only the run-time dependencies.
 .tools/installed/.wheel: $(VENV)/.native LICENSE-THIRD-PARTY $(shell find services -type f -not -name '*.pyc' -not -name '*.so')
