@@ -126,8 +126,10 @@ $(RELEASE_WHEELS): .tools/releases/%/.wheel: | $(VENV)/.builder
 	cd .tools/collector && go build -mod=mod -gcflags='all=-N -l' -o ../bin/otelcol .
 
 test: stages ## Build, then run the checks and the quick tests. Needs no root, Go or browser
+	@:
 
 test-all: stages ## Build, then run the tests that `make test` leaves out. Needs root
+	@:
 
 # `make test test-all` builds once, and runs the tests of both in one queue.
 STAGES := $(if $(filter test,$(MAKECMDGOALS)),quick) $(if $(filter test-all,$(MAKECMDGOALS)),rest)
