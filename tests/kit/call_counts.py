@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
+from services.shared.process.garbage import gc_paused
+
 
 def count_calls(action: Callable[[], object]) -> int:
     """Return how many functions Python code calls, and how often generators resume, while `action` runs."""
@@ -15,9 +17,10 @@ def count_calls(action: Callable[[], object]) -> int:
         calls += event in ("call", "c_call")
 
     previous = sys.getprofile()
-    sys.setprofile(count)
-    try:
-        action()
-    finally:
-        sys.setprofile(previous)
+    with gc_paused():  # A collection would call the finalizers and callbacks that other tests have left.
+        sys.setprofile(count)
+        try:
+            action()
+        finally:
+            sys.setprofile(previous)
     return calls

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import cProfile
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, Seat, StreamAssignment
+from tests.kit.call_counts import count_calls
 
 
 def create_entry(name: str, account: str = "A", **extra: Any) -> MetaEntry:
@@ -131,12 +130,6 @@ def test_legacy_streams_belong_to_legacy_node() -> None:
 def test_unknown_entry_is_rejected() -> None:
     with pytest.raises(ValueError, match="unknown meta entry"):
         MetaStateMachine().apply(1, decode_entry({"other": {}}))
-
-
-def count_calls(function: Callable[[], object]) -> int:
-    with cProfile.Profile() as profile:
-        function()
-    return sum(entry.callcount for entry in profile.getstats())
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
