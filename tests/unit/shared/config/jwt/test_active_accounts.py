@@ -32,6 +32,11 @@ def test_jetstream_accounts_are_always_active() -> None:
     assert find_active_accounts(STORED, requested=()) == {STREAMS.public}
 
 
+def test_account_with_only_tiered_limits_is_always_active() -> None:
+    token = account_jwt(STREAMS, OPERATOR, limits={"tiered_limits": {"R3": {"disk_storage": 5000}}})
+    assert find_active_accounts({STREAMS.public: token}, requested=()) == {STREAMS.public}
+
+
 def test_requested_account_activates_its_exporters() -> None:
     assert find_active_accounts(STORED, requested=[IMPORTER.public, SYSTEM.public]) == set(STORED)
 
