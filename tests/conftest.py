@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -46,6 +47,27 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for feature in FEATURES:
         config.addinivalue_line("markers", f"{feature}: the tests of this feature")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keep the collected tests from the garbage collector, whose passes over them would stall a test's clients."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_runtest_makereport(item, call):
+    """Stop at Ctrl-C, which trio wraps in an exception group that pytest takes for a failure."""
+    if (
+        call.excinfo
+        and call.excinfo.errisinstance(BaseExceptionGroup)
+        and call.excinfo.group_contains(KeyboardInterrupt)
+    ):
+        item.session.shouldstop = "interrupted"
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

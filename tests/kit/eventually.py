@@ -41,7 +41,11 @@ class _Wait:
             return self.poll_s or min(max(POLL_S, waited_s * BACKOFF_FRACTION), POLL_MAX_S)
         if self.error:
             raise self.error()
-        raise AssertionError(f"waited {self.within_s} s for {self.what or 'a condition'}, last saw {last!r}")
+        raise AssertionError(f"waited {self.within_s} s for {self.what}, last saw {last!r}")
+
+
+def _name(condition: object) -> str:
+    return getattr(condition, "__qualname__", "a condition")
 
 
 async def eventually(
@@ -57,7 +61,7 @@ async def eventually(
     On timeout, fail with its last result, or raise what `error` returns. `poll_s` replaces the growing interval.
     """
     clock = time.monotonic if _is_in_asyncio() else trio.current_time
-    wait = _Wait(clock, clock(), within_s, what, poll_s, error)
+    wait = _Wait(clock, clock(), within_s, what or _name(condition), poll_s, error)
     while True:
         value = condition()
         if inspect.isawaitable(value):
@@ -65,11 +69,6 @@ async def eventually(
         if value:
             return value
         await pace(wait.next_pause_s(value), why="the next poll is not due")
-
-
-async def eventually_in_asyncio(condition: Callable[[], Awaitable[Value]], *, within_s: float) -> Value:
-    """`eventually`, which names the condition if it fails."""
-    return await eventually(condition, within_s=within_s, what=getattr(condition, "__qualname__", ""))
 
 
 def eventually_blocking(
@@ -81,7 +80,7 @@ def eventually_blocking(
     error: MakeError | None = None,
 ) -> Value:
     """`eventually` for tests without an event loop."""
-    wait = _Wait(time.monotonic, time.monotonic(), within_s, what, poll_s, error)
+    wait = _Wait(time.monotonic, time.monotonic(), within_s, what or _name(condition), poll_s, error)
     while not (value := condition()):
         time.sleep(wait.next_pause_s(value))
     return value

@@ -4,7 +4,6 @@ A batch has tests of one file, so that they share its fixtures. Their durations 
 `EARLIER_TEST_TIMES` names.
 """
 
-import gc
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -57,24 +56,3 @@ class LongestFirst(LoadScopeScheduling):
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config, log):
     return LongestFirst(config, log) if config.getoption("dist") == "loadfile" else None
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection():
-    """Keep the collected tests from the garbage collector, whose passes over them would stall a test's clients."""
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        gc.freeze()
-        gc.enable()
-
-
-def pytest_runtest_makereport(item, call):
-    """Stop at Ctrl-C, which trio wraps in an exception group that pytest takes for a failure."""
-    if (
-        call.excinfo
-        and call.excinfo.errisinstance(BaseExceptionGroup)
-        and call.excinfo.group_contains(KeyboardInterrupt)
-    ):
-        item.session.shouldstop = "interrupted"

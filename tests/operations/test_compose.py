@@ -8,7 +8,7 @@ import httpx
 import nats as nats_py
 import pytest
 
-from tests.kit.eventually import eventually_blocking, eventually_in_asyncio
+from tests.kit.eventually import eventually, eventually_blocking
 from tests.kit.tools import find_tool
 from tests.operations.compose_project import compose_config
 from tests.operations.host import get_page, installed_build, message_count, nats, run
@@ -58,7 +58,7 @@ def test_plain_cluster_fails_over_and_is_unhealthy_without_quorum(project):
         async def has_moved():
             return client.is_connected and client.connected_url.port != 4222
 
-        await eventually_in_asyncio(has_moved, within_s=20)
+        await eventually(has_moved, within_s=20)
         assert (await client.jetstream().publish("orders", b"1")).seq == 1
         await client.close()
 

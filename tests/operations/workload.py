@@ -10,7 +10,7 @@ from itertools import pairwise
 import nats
 from nats.js.api import ConsumerConfig
 
-from tests.kit.eventually import eventually_in_asyncio, rate_limited_count
+from tests.kit.eventually import eventually, rate_limited_count
 
 RATE, LIGHT_RATE = 50, 15
 TIMEOUT_S = 0.5
@@ -44,13 +44,13 @@ class Workload:
             publishing.append(self._publish("edge publish", edge, "events.edge.a"))
         publishers = asyncio.gather(*publishing)
         try:
-            await eventually_in_asyncio(self._is_flowing, within_s=30)
+            await eventually(self._is_flowing, within_s=30)
             start = time.monotonic()
             await asyncio.to_thread(operation)
             end = time.monotonic()
             self._is_publishing = False
             await asyncio.wait_for(publishers, 30)
-            await eventually_in_asyncio(self._is_delivered, within_s=90)
+            await eventually(self._is_delivered, within_s=90)
             for stream, activity in streams.items():
                 assert (await js.stream_info(stream)).state.messages == len(self._numbers[activity])
         finally:

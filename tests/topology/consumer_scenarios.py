@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.topology.sites import WAIT_S
 
 
@@ -19,4 +19,4 @@ async def delayed_nak(session):
     async def is_one_pending():
         return (await consumer.consumer_info()).num_ack_pending == 1
 
-    await eventually_in_asyncio(is_one_pending, within_s=WAIT_S)
+    await eventually(is_one_pending, within_s=WAIT_S)

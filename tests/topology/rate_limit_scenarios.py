@@ -8,7 +8,7 @@ import time
 
 import nats
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.kit.rate_limits import shortest_s
 from tests.kit.tenants import TOO_MANY_CONNECTIONS
 from tests.topology.sites import WAIT_S
@@ -32,7 +32,7 @@ async def rate_limited_publisher(session):
         return await nats.connect(url, inbox_prefix="inbox", connect_timeout=WAIT_S, allow_reconnect=False, **login)
 
     await session.stream()
-    publisher = await eventually_in_asyncio(lambda: try_to(connect), within_s=WAIT_S)
+    publisher = await eventually(lambda: try_to(connect), within_s=WAIT_S)
     try:
         started = time.monotonic()
         await asyncio.gather(*(publisher.request(session.subject, payload, WAIT_S) for payload in payloads))

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import nats.errors
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.topology.sites import WAIT_S
 
 
@@ -20,7 +20,7 @@ async def last_message(session, *, stale):
             message = await asyncio.wait_for(session.js.get_last_msg(session.name, session.subject, direct=True), 2)
             return message if message.headers.get("Natsfleet-Stale") == stale else None
 
-    return await eventually_in_asyncio(matching_answer, within_s=WAIT_S)
+    return await eventually(matching_answer, within_s=WAIT_S)
 
 
 async def direct_get_after_write(session):

@@ -7,7 +7,7 @@ import random
 
 from nats.js.api import ObjectStoreConfig
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.topology.consumer_scenarios import delayed_nak
 from tests.topology.read_scenarios import direct_get_after_write, direct_get_from_mirror
 from tests.topology.schedule_scenarios import scheduled_message
@@ -43,7 +43,7 @@ async def pull(session):
     async def is_acked():
         return (await consumer.consumer_info()).ack_floor.stream_seq == len(PAYLOADS)
 
-    await eventually_in_asyncio(is_acked, within_s=WAIT_S)
+    await eventually(is_acked, within_s=WAIT_S)
 
 
 async def push_with_flow_control(session):

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import nats
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.kit.servers import Server
 
 WAIT_S = 30.0
@@ -62,7 +62,7 @@ class Session:
     async def until_served(self):
         """Wait until streams can be placed."""
         config = {"name": "READY", "num_replicas": self.replicas}
-        await eventually_in_asyncio(lambda: self.try_api("STREAM.CREATE.READY", **config), within_s=2 * WAIT_S)
+        await eventually(lambda: self.try_api("STREAM.CREATE.READY", **config), within_s=2 * WAIT_S)
 
     async def stream(self, **config):
         """Create the session's stream."""
@@ -88,9 +88,9 @@ class Session:
                 return await self.nc.request(subject, b"", 1, headers={"Nats-Expected-Stream": "another"})
 
         if self.site.leader:
-            await eventually_in_asyncio(has_expected_leader, within_s=WAIT_S)
+            await eventually(has_expected_leader, within_s=WAIT_S)
         for subject in subjects:
-            await eventually_in_asyncio(lambda subject=subject: has_interest(subject), within_s=WAIT_S)
+            await eventually(lambda subject=subject: has_interest(subject), within_s=WAIT_S)
 
     async def pull_consumer(self):
         """Subscribe to consumer C, creating it if needed, and wait until its interest has propagated to the site.
@@ -103,7 +103,7 @@ class Session:
                 return await self.nc.request(f"{self.site.api}.CONSUMER.MSG.NEXT.{self.name}.C", b"{", 1)
 
         consumer = await self.js.pull_subscribe(self.subject, "C", stream=self.name)
-        await eventually_in_asyncio(has_interest, within_s=WAIT_S)
+        await eventually(has_interest, within_s=WAIT_S)
         return consumer
 
     async def fill(self, payloads):
@@ -116,7 +116,7 @@ class Session:
         async def is_complete():
             return (await self.try_api(f"STREAM.INFO.{stream}")).get("state", {}).get("messages") == count
 
-        await eventually_in_asyncio(is_complete, within_s=WAIT_S)
+        await eventually(is_complete, within_s=WAIT_S)
         return [(await self.js.get_msg(stream, seq)).data for seq in range(1, count + 1)]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.topology.sites import WAIT_S
 
 PAYLOADS = [b"%d" % number for number in range(30)]
@@ -22,4 +22,4 @@ async def source_from_existing_consumer(session):
     async def is_drained():
         return (await session.js.stream_info(session.name)).state.messages == 0
 
-    await eventually_in_asyncio(is_drained, within_s=WAIT_S)
+    await eventually(is_drained, within_s=WAIT_S)

@@ -7,7 +7,7 @@ import nats
 import pytest
 import trio
 
-from tests.kit.eventually import eventually, eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
@@ -36,7 +36,7 @@ async def push_account(server, operator):
             except nats.errors.NoRespondersError:
                 return None
 
-        assert json.loads((await eventually_in_asyncio(try_update, within_s=WAIT_S)).data)["data"]["code"] == 200
+        assert json.loads((await eventually(try_update, within_s=WAIT_S)).data)["data"]["code"] == 200
 
 
 async def wait_for_health(monitor, status):

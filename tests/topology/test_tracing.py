@@ -12,7 +12,7 @@ import pytest
 from tests.kit import jwts
 from tests.kit.clusters import connected_client, wait_for_delivery
 from tests.kit.deployments import deployment
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block
 from tests.kit.servers import ServerKind
 from tests.topology.layouts import Operator, remotes
@@ -204,7 +204,7 @@ def test_reload_changes_the_destination(tmp_path):
             await app.publish("work", headers=SAMPLED)
             return inbox.pending_msgs
 
-        await eventually_in_asyncio(is_traced, within_s=WAIT_S)
+        await eventually(is_traced, within_s=WAIT_S)
 
     with deployment(OURS, tmp_path) as fleet:
         fleet.start("n1", ACCOUNTS)
@@ -326,7 +326,7 @@ def test_identity_crosses_a_route_unseen_and_unforged(tmp_path, peer_is_ours):
                 await client.request("$JS.API.INFO", headers=FORGED)
             return advisories.pending_msgs and requests.pending_msgs and copies.pending_msgs
 
-        await eventually_in_asyncio(is_observed, within_s=WAIT_S)
+        await eventually(is_observed, within_s=WAIT_S)
         assert json.loads((await advisories.next_msg()).data)["client"].get("user") == ("app" if peer_is_ours else None)
         assert not (await requests.next_msg()).headers
         assert json.loads((await copies.next_msg()).headers["Nats-Request-Info"])["server"] == "peer"
@@ -344,7 +344,7 @@ def test_identity_crosses_a_route_unseen_and_unforged(tmp_path, peer_is_ours):
                 await guest.publish("open", reply="$JS.API.INFO")
             return advisories.pending_msgs
 
-        await eventually_in_asyncio(reaches_meta_leader, within_s=WAIT_S)
+        await eventually(reaches_meta_leader, within_s=WAIT_S)
         assert json.loads((await advisories.next_msg(WAIT_S)).data)["client"] == {"acc": "GUEST"}
 
     with deployment(OURS, tmp_path) as fleet, deployment(OURS if peer_is_ours else REAL, tmp_path) as peers:

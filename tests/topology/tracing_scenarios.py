@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 from tests.topology.sites import WAIT_S
 
 TRACE_ONLY = {"Nats-Trace-Only": "true"}
@@ -44,7 +44,7 @@ async def probe(connection, subject, is_complete):
             events = await trace(connection, inbox, subject, TRACE_ONLY, within_s=3)
             return is_complete(events) and (inbox, events)
 
-    return await eventually_in_asyncio(attempt, within_s=WAIT_S)
+    return await eventually(attempt, within_s=WAIT_S)
 
 
 async def message_trace(session):
@@ -75,7 +75,7 @@ async def api_audit(session):
                 pass
             return advisory["client"]
 
-    client = await eventually_in_asyncio(audited, within_s=WAIT_S)
+    client = await eventually(audited, within_s=WAIT_S)
     assert client["server"]
     if session.site.login.get("user") == "guest":
         assert (client["acc"], client["svc"]) == ("GUEST", "APP")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.eventually import eventually
 
 TIMEOUT_S = 30.0
 
@@ -34,7 +34,7 @@ class Connection:
             with suppress(ConnectionRefusedError):
                 return await asyncio.open_connection("127.0.0.1", port)
 
-        reader, self._writer = await eventually_in_asyncio(connect, within_s=TIMEOUT_S)
+        reader, self._writer = await eventually(connect, within_s=TIMEOUT_S)
         self.server_id = json.loads((await asyncio.wait_for(reader.readline(), TIMEOUT_S))[5:])["server_id"]
         self._reading = asyncio.create_task(self._read(reader))
         self._send(f"CONNECT {json.dumps({'verbose': False, **login})}")

@@ -15,7 +15,7 @@ from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.differential.topologies.configuration import Configuration
 from tests.differential.topologies.connections import TIMEOUT_S, Connection, Message, Proxy
 from tests.differential.topologies.model import SUBJECTS, Client, Cluster, Permissions, Topology
-from tests.kit.eventually import eventually_in_asyncio, pace
+from tests.kit.eventually import eventually, pace
 from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind
 
@@ -191,7 +191,7 @@ class Network:
                 async def is_linked(cluster: Cluster = cluster, name: str = name) -> bool:
                     return await self._has_all_links(cluster, name)
 
-                await eventually_in_asyncio(is_linked, within_s=TIMEOUT_S)
+                await eventually(is_linked, within_s=TIMEOUT_S)
         await self._settle()
 
     async def _has_all_links(self, cluster: Cluster, name: str) -> bool:

@@ -13,7 +13,7 @@ import pytest
 from nats.js.api import ConsumerConfig
 
 from tests.faults.lengths import is_long_run
-from tests.kit.eventually import eventually_in_asyncio, rate_limited_count
+from tests.kit.eventually import eventually, rate_limited_count
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.ports import free_ports
 from tests.kit.prometheus import running_prometheus
@@ -101,17 +101,17 @@ async def fetch_page(port, path):
 
 async def restart_in_turn(fleet, monitors):
     for name, port in monitors.items():
-        await eventually_in_asyncio(lambda port=port: fetch_page(port, "/safe-to-stop"), within_s=60)
+        await eventually(lambda port=port: fetch_page(port, "/safe-to-stop"), within_s=60)
         fleet[name].signal(signal.SIGUSR2)
         await asyncio.to_thread(fleet[name].wait_exit, within_s=60)
         await asyncio.to_thread(fleet.restart, name)
-        await eventually_in_asyncio(lambda port=port: fetch_page(port, "/healthz"), within_s=60)
+        await eventually(lambda port=port: fetch_page(port, "/healthz"), within_s=60)
 
 
 async def watch(fleet, monitors, clients):
     """Return the problems that any node has listed, and the number of finished messages."""
     for port in monitors.values():
-        await eventually_in_asyncio(lambda port=port: fetch_page(port, "/healthz"), within_s=60)
+        await eventually(lambda port=port: fetch_page(port, "/healthz"), within_s=60)
     client = await nats.connect([f"nats://127.0.0.1:{port}" for port in clients], max_reconnect_attempts=-1)
     applications, seen, end_s, restart = Applications(client), {}, time.monotonic() + DURATION_S, None
     async with asyncio.TaskGroup() as tasks:
