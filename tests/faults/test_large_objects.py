@@ -16,10 +16,24 @@ from tests.kit.tools import Tool
 
 OBJECT_MIB = 2048 if is_long_run() else 200
 PROCESS_MIB_MAX = 512
+ACK_WAIT_S = 9
 
 
 def peak_mib(pid):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
+
+
+async def fetch_election_time(js):
+    return (await js.api("STREAM.INFO.OTHER"))["cluster"]["leader_since"]
+
+
+async def publish(js, number, *, elected):
+    """Repeat a publish only after an election, which a busy machine can cause, and which leaves it unanswered."""
+    message = ("OTHER.a", b"x", f"Nats-Msg-Id: {number}")
+    with trio.move_on_after(ACK_WAIT_S):
+        return await js.publish(*message)
+    assert await fetch_election_time(js) != elected, f"no ack within {ACK_WAIT_S} s, and no election explains that"
+    return await js.publish(*message)
 
 
 @pytest.fixture
@@ -35,7 +49,7 @@ async def test_large_object_round_trip(folder, replicas):
         file.writelines(rng.randbytes(1 << 20) for _ in range(OBJECT_MIB))
     async with jetstream_cluster(folder) as cluster, cluster.client("n1") as other:
         await other.create_stream_when_ready("OTHER", num_replicas=3)
-        waits, done = [], trio.Event()
+        waits, done, elected = [], trio.Event(), await fetch_election_time(other)
 
         async def nats_object(*args):
             url = f"nats://127.0.0.1:{cluster.servers['n1'].client_port}"
@@ -48,8 +62,8 @@ async def test_large_object_round_trip(folder, replicas):
             done.set()
 
         async def is_served_until_done():
-            start = trio.current_time()
-            assert (await other.publish("OTHER.a"))["seq"] == len(waits) + 1
+            start, number = trio.current_time(), len(waits) + 1
+            assert (await publish(other, number, elected=elected))["seq"] == number
             waits.append(trio.current_time() - start)
             return done.is_set()
 

@@ -8,13 +8,17 @@ from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 
 COUNT = 400
+CREATES_AT_ONCE = 20
+"""With many more, a busy machine does not start the last streams within the time that a request waits for them."""
 
 
 async def create_streams(js, count, **config):
-    for number in range(count):
-        await js.send(f"$JS.API.STREAM.CREATE.S{number}", json.dumps({"name": f"S{number}", **config}).encode())
-    for _ in range(count):
-        assert "error" not in (await js.client.expect_message(within_s=60)).json()
+    for first in range(0, count, CREATES_AT_ONCE):
+        names = [f"S{number}" for number in range(first, min(first + CREATES_AT_ONCE, count))]
+        for name in names:
+            await js.send(f"$JS.API.STREAM.CREATE.{name}", json.dumps({"name": name, **config}).encode())
+        for _ in names:
+            assert "error" not in (await js.client.expect_message(within_s=60)).json()
 
 
 async def wait_for_stream_count(js, count):

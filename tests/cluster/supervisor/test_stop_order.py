@@ -14,7 +14,7 @@ import pytest
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.ports import free_ports
-from tests.kit.raw_client import raw_client
+from tests.kit.raw_client import RawClient, parse_message, raw_client
 from tests.kit.servers import ServerKind, running_server
 
 OURS: Final = ServerKind.NATSFLEET
@@ -58,6 +58,15 @@ async def test_lame_duck_mode_refuses_leafnodes() -> None:
         await eventually(lambda: is_refused(port), within_s=3, what="a closed port")
 
 
+async def read_statuses(client: RawClient, count: int) -> set[bytes]:
+    """Send nothing meanwhile. A PONG that reaches the closed socket would reset it, and discard the unread output."""
+    client.answers_pings, statuses = False, []
+    while len(statuses) < count:
+        if (item := await client.next_item()) != b"PING\r\n":
+            statuses.append(parse_message(item).header.splitlines()[0])
+    return set(statuses)
+
+
 @pytest.mark.parametrize("place", ["routers", "leafnode"])
 async def test_every_waiting_inbox_is_told_before_the_close(tmp_path: Path, place: str) -> None:
     (port,) = free_ports(1)
@@ -87,4 +96,4 @@ async def test_every_waiting_inbox_is_told_before_the_close(tmp_path: Path, plac
         await eventually(all_wait, what="all pulls")
         server.signal(signal.SIGTERM)
         for each in clients:
-            assert {await each.next_status() for _ in range(PULLS)} == {"409 Server Shutdown"}
+            assert await read_statuses(each.client, PULLS) == {b"NATS/1.0 409 Server Shutdown"}
