@@ -19,7 +19,8 @@ PROFILE := release
 else ifneq ($(filter test-all faults oracle fuzz,$(MAKECMDGOALS)),)
 PROFILE := checked
 endif
-PROFILE_FLAGS := --profile $(if $(filter checked,$(PROFILE)),dev --config $(CURDIR)/engine/checked.toml,$(PROFILE))
+$(if $(filter dev checked release,$(PROFILE)),,$(error PROFILE must be dev, checked or release, and is '$(PROFILE)'))
+PROFILE_FLAGS := --profile $(if $(filter checked,$(PROFILE)),dev --config '$(CURDIR)/engine/checked.toml',$(PROFILE))
 SYSTEM := $(shell uname -s)
 BIN := $(VENV)/bin
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
@@ -63,16 +64,18 @@ $(VENV)/.deps: $(VENV)/.runtime
 
 $(VENV)/.native: $(VENV)/.builder $(RUST_SOURCES) pyproject.toml $(if $(filter $(PROFILE),$(shell cat $(VENV)/.native 2>/dev/null)),,FORCE)
 	@echo "Compiling the Rust engine. The first build takes about 4 to 11 minutes on two cores."
-	. $(BIN)/activate && maturin develop $(PROFILE_FLAGS) --skip-install $$(test -t 2 || echo --quiet)
+	. $(BIN)/activate && maturin develop $(PROFILE_FLAGS) --skip-install
 	@echo $(PROFILE) >$@
 
 FORCE: ;
 
 # The launcher. -IS skips site initialization, which saves 1.5 ms per start and narrows the window for a
 # KeyboardInterrupt. Until the server installs its signal handlers, SIGINT exits without a traceback.
+# The kernel ends an interpreter's path at the first space, so env starts Python in a clone whose path has one.
+INTERPRETER := $(if $(word 2,$(CURDIR)),/usr/bin/env -S "$(CURDIR)/$(BIN)/python",$(CURDIR)/$(BIN)/python)
 $(BIN)/natsfleet: $(VENV)/.native $(VENV)/.runtime Makefile
 	@printf '#!%s -IS\nimport _signal\n_signal.signal(_signal.SIGINT, _signal.SIG_DFL)\nimport sys\nsys.path[:0] = ["%s"]\nsys.path += ["%s"]\nfrom services.cli.main import main\n\nsys.exit(main())\n' \
-	    '$(CURDIR)/$(BIN)/python' '$(CURDIR)' "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("platlib"))')" >$@
+	    '$(INTERPRETER)' '$(CURDIR)' "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("platlib"))')" >$@
 	@chmod +x $@
 
 # Precompile bytecode. Otherwise a process that cannot write .pyc files uses 45 ms more CPU on every start.
@@ -143,10 +146,13 @@ test-docker: build tools wheel ## Run the container tests on this host's Docker 
 test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHONS, the first also with the lowest dependencies
 	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
 
-oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it
+check-steps-of-%: check-prerequisites
+	@$(PYTHON) .ci/run_steps.py .ci/$*.toml --list $(STEPS) >/dev/null
+
+oracle: check-steps-of-oracle check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it
 	@exec $(BIN)/python .ci/run_steps.py .ci/oracle.toml $(if $(FRESH),--fresh) $(STEPS)
 
-faults: check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
+faults: check-steps-of-faults check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
 	@CYCLES=$(CYCLES) exec $(BIN)/python .ci/run_steps.py .ci/faults.toml $(if $(FRESH),--fresh) $(STEPS)
 
 fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node and the engine. FUZZ_SECONDS=300 is the time per target
