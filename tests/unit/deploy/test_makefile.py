@@ -21,16 +21,8 @@ def clone(tmp_path):
     """A clone without a build, in a path with a space."""
     folder = tmp_path / "my clone"
     (folder / ".ci").mkdir(parents=True)
-    for name in [
-        "Makefile",
-        "requirements.lock",
-        "services",
-        "engine",
-        ".ci/stages",
-        ".ci/run_steps.py",
-        ".ci/faults.toml",
-        ".ci/oracle.toml",
-    ]:
+    scripts = [f".ci/{name}" for name in ("stages", "run_steps.py", "faults.toml", "oracle.toml")]
+    for name in ("Makefile", "requirements.lock", "services", "engine", *scripts):
         (folder / name).symlink_to(REPOSITORY / name)
     return folder
 
