@@ -11,8 +11,7 @@ MANIFEST = "--manifest-path engine/Cargo.toml"
 
 def check(command):
     result = subprocess.run(command.split(), cwd=REPOSITORY, capture_output=True, text=True, check=False)
-    if result.returncode != 0:
-        pytest.fail(f"{command}\n{result.stdout}{result.stderr}", pytrace=False)
+    assert result.returncode == 0, f"{command}\n{result.stdout}{result.stderr}"
 
 
 @pytest.mark.parametrize(

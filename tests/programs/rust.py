@@ -38,7 +38,7 @@ def run(program, package, name):
     )
     if result.returncode != 0 or b" 1 passed;" not in result.stdout:
         output = (result.stdout + result.stderr).decode(errors="replace")
-        pytest.fail(f"{program} --exact {name} exited with {result.returncode}:\n{output}", pytrace=False)
+        raise AssertionError(f"{program} --exact {name} exited with {result.returncode}:\n{output}")
 
 
 @pytest.mark.parametrize(("program", "package", "name"), list(list_tests(is_quick=True)))
