@@ -14,6 +14,8 @@ from typing import Any, Final
 
 import trio
 
+from tests.kit.preload import build_preload_library
+
 PROGRAMS: Final = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 BROWSER_FLAGS: Final = (
     "--headless",
@@ -120,6 +122,8 @@ async def browser(profile: Path) -> AsyncIterator[Page]:
     shell = f'exec "$@" 3<&{command_end} 4>&{response_end}'
     process = subprocess.Popen(
         ["bash", "-c", shell, "browser", *arguments],
+        # Other tests add and remove network interfaces meanwhile.
+        env=os.environ | {"LD_PRELOAD": str(build_preload_library("no_netlink"))},
         pass_fds=(command_end, response_end),
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

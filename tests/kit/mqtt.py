@@ -186,7 +186,9 @@ class MqttClient:
 
     def discard(self) -> None:
         self.cut()
-        self.paho.loop_stop()
+        # paho's thread clears the attribute that this call joins, if it ends at that very moment.
+        with suppress(AttributeError):
+            self.paho.loop_stop()
 
 
 class MqttClients:

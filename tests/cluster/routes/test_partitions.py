@@ -14,6 +14,7 @@ from tests.cluster.soak.members import Member
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import BlockedDirection, FaultProxy, fault_proxy_to
 from tests.kit.ports import free_ports
+from tests.kit.servers import ServerKind
 
 PINGS = 'ping_interval: "1s"\nping_max: 2\n'
 """A route survives a two-second stall of a server or of the proxies."""
@@ -63,12 +64,23 @@ def heal(proxies: Proxies, *, drop_pending: bool) -> None:
 
 
 async def wait_for_disconnect(one: Member, others: Iterable[Member]) -> None:
-    """Wait until both ends have dropped the routes between `one` and `others`."""
+    """Wait until both ends have dropped the routes between `one` and `others`.
+
+    In a partition of one direction, nats-server lists each route that it dials anew until the handshake times out. Only
+    the routes that it has at the start of the wait count.
+    """
+    pairs = [pair for other in others for pair in ((one, other), (other, one))]
+
+    async def list_routes(viewer: Member, gone: Member) -> set[int]:
+        page = await viewer.get_json("/routez")
+        return {row["rid"] for row in page["routes"] if row["remote_id"] == gone.server_id}
+
+    earlier = {pair: await list_routes(*pair) for pair in pairs}
 
     async def is_disconnected() -> bool:
-        for viewer, gone in [pair for other in others for pair in ((one, other), (other, one))]:
-            page = await viewer.get_json("/routez")
-            if any(row["remote_id"] == gone.server_id for row in page["routes"]):
+        for viewer, gone in pairs:
+            routes = await list_routes(viewer, gone)
+            if routes & earlier[viewer, gone] if viewer.kind is ServerKind.NATS_SERVER else routes:
                 return False
         return True
 
