@@ -126,7 +126,7 @@ pub(crate) fn enable_cache(bytes: usize) {
 /// Frees the blocks that have not been used lately. Returns how soon to call it again, if any may be left.
 pub fn release_unused() -> Option<Duration> {
     (CACHE.bytes.load(Ordering::Relaxed) > 0).then(|| {
-        CACHE.release_unused(Instant::now());
+        CACHE.release_unused(crate::host::now());
         RELEASE_INTERVAL
     })
 }

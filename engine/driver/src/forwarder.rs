@@ -5,17 +5,14 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering;
 use std::sync::{mpsc, Arc, OnceLock};
-use std::thread::JoinHandle;
 
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::monitoring::Event;
 
 use crate::event_loop::shared::Shared;
-use crate::event_loop::{EventLoop, SharedLoop};
-use crate::steps::{self, SharedThread};
-
-/// The stack of a thread that runs an event loop. Matching recurses once per token, and a subject may have thousands.
-pub const STACK_BYTES: usize = 32 << 20;
+use crate::event_loop::{EventLoop, SharedLoop, StandbyTurns};
+use crate::host::{self, Thread};
+use crate::steps::SharedThread;
 
 /// The forwarding thread has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +22,7 @@ pub struct StoppedError;
 pub struct Forwarder {
     shared: Arc<Shared>,
     shared_loop: OnceLock<Arc<SharedLoop>>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<Thread>,
 }
 
 impl Forwarder {
@@ -33,15 +30,16 @@ impl Forwarder {
     pub fn start(settings: Settings, seed: u64, io_threads: usize) -> io::Result<Self> {
         let shared = Arc::new(Shared::new()?);
         let event_loop = EventLoop::new(Engine::new(settings, seed), Arc::clone(&shared), io_threads)?;
-        let thread =
-            std::thread::Builder::new().name("nf-forward".into()).stack_size(STACK_BYTES).spawn(move || {
-                crate::sys::request_short_time_slice();
-                steps::watch_this_thread(SharedThread::Forwarding);
-                // A broken invariant must not leave clients hanging on a process that no longer forwards.
-                if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| event_loop.run())).is_err() {
-                    std::process::abort();
-                }
-            })?;
+        if let Some(simulator) = host::simulator() {
+            let turns = StandbyTurns::new(event_loop)?;
+            let shared_loop = OnceLock::from(Arc::clone(&turns.0));
+            let thread = Thread::Simulated(simulator.start_thread(SharedThread::Forwarding, Box::new(turns)));
+            return Ok(Self { shared, shared_loop, thread: Some(thread) });
+        }
+        let thread = Thread::spawn("nf-forward", SharedThread::Forwarding, move || {
+            crate::sys::request_short_time_slice();
+            event_loop.run();
+        })?;
         Ok(Self { shared, shared_loop: OnceLock::new(), thread: Some(thread) })
     }
 
@@ -115,6 +113,9 @@ impl Forwarder {
             let _ = sender.send(Box::new(result));
         });
         self.shared.announce_commands();
+        if let (Some(Thread::Simulated(_)), Some(shared_loop)) = (&self.thread, self.shared_loop.get()) {
+            shared_loop.watch().run_ready();
+        }
         let result = receiver.recv().ok().and_then(|result| result.downcast().ok());
         result.map(|result| *result).ok_or(StoppedError)
     }
@@ -128,7 +129,7 @@ impl Forwarder {
             shared_loop.wake_forwarding_thread();
         }
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
+            thread.join();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Wrappers for the system calls and locks that the threads use: epoll, eventfd, sockets, randomness and scheduling.
+//! Wrappers for the system calls and locks that the threads use: epoll, eventfd, sockets and scheduling.
 
 use std::ffi::CString;
 use std::io;
@@ -11,9 +11,8 @@ use natsfleet_core::connections::LinkActivity;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{eventfd, poll, EventfdFlags, PollFd, PollFlags, Timespec};
-use rustix::io::{retry_on_intr, Errno};
+use rustix::io::Errno;
 use rustix::net::{self, RecvFlags, Shutdown, SocketFlags};
-use rustix::rand::{getrandom, GetRandomFlags};
 
 /// Maximum number of chunks in one vectored write (`IOV_MAX`).
 pub const CHUNKS_MAX: usize = 1024;
@@ -276,23 +275,6 @@ pub fn accept(fd: RawFd) -> io::Result<(OwnedFd, SocketAddr)> {
     let (connection, address) = net::acceptfrom_with(borrow(fd), SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
     let address = address.and_then(|address| address.try_into().ok());
     Ok((connection, address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())))
-}
-
-/// Returns cryptographically secure random bytes.
-pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    fill_random(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// Fills `bytes` from the kernel's random number generator. A generator in this process would repeat its output in a clone
-/// of a virtual machine.
-pub fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        let count = retry_on_intr(|| getrandom(&mut *bytes, GetRandomFlags::empty()))?;
-        bytes = &mut bytes[count..];
-    }
-    Ok(())
 }
 
 /// The time slice requested from the scheduler.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
-use natsfleet_driver::steps::{self, SharedThread};
-use natsfleet_driver::{Forwarder, STACK_BYTES};
+use natsfleet_driver::host::{self, Thread};
+use natsfleet_driver::steps::SharedThread;
+use natsfleet_driver::Forwarder;
 use natsfleet_streams::api::{Command, Query};
 use natsfleet_streams::raft::PeerId;
 
@@ -33,7 +33,7 @@ pub struct Streams {
     api_counts: AnsweredCounts,
     led_usage: LedUsage,
     stall_gauge: StallGauge,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<Thread>,
 }
 
 impl Streams {
@@ -47,14 +47,11 @@ impl Streams {
         let (api_counts, led_usage, stall_gauge) = (worker.api_counts(), worker.led_usage(), worker.stall_gauge());
         let attached = Arc::clone(&exchange);
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
-        let thread =
-            std::thread::Builder::new().name("nf-streams".into()).stack_size(STACK_BYTES).spawn(move || {
-                steps::watch_this_thread(SharedThread::StreamWorker);
-                // Abort on panic rather than serve from inconsistent state.
-                if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).is_err() {
-                    std::process::abort();
-                }
-            })?;
+        worker.start_wal_thread();
+        let thread = match host::simulator() {
+            Some(simulator) => Thread::Simulated(simulator.start_thread(SharedThread::StreamWorker, Box::new(worker))),
+            None => Thread::spawn("nf-streams", SharedThread::StreamWorker, move || worker.run())?,
+        };
         Ok(Self {
             exchange,
             events,
@@ -117,7 +114,7 @@ impl Streams {
     pub fn stop(&mut self) {
         self.exchange.stop();
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
+            thread.join();
         }
     }
 }

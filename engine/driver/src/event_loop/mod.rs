@@ -34,10 +34,10 @@ use self::accept::LISTENER_TOKEN_BASE;
 use self::backpressure::{stall_ns, Backpressure};
 use self::flush::Offload;
 use self::shared::Shared;
+pub(crate) use self::sharing::StandbyTurns;
 pub use self::sharing::{SharedLoop, Watch};
 use self::spin::SpinPolicy;
 pub use self::stream_exchange::StreamExchange;
-use crate::allocator;
 use crate::net::fairness::{ReadScheduler, SLICE_NS};
 use crate::net::input_blocks::{BlockPool, CompletedRead, Input, BLOCK_BYTES};
 use crate::net::io_pool::IoPool;
@@ -46,6 +46,7 @@ use crate::net::socket::{Phase, Socket};
 use crate::steps::Activity;
 use crate::sys::{receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
 use crate::transport::layers::{CodecScratch, Layers};
+use crate::{allocator, host};
 
 /// Maximum number of readiness events per iteration.
 const BATCH: usize = 256;
@@ -123,7 +124,7 @@ impl EventLoop {
             timers: BinaryHeap::new(),
             streams: None,
             sharing: None,
-            start: Instant::now(),
+            start: host::now(),
             now_ns: 1,
         })
     }
@@ -143,7 +144,7 @@ impl EventLoop {
     }
 
     fn elapsed_ns(&self) -> u64 {
-        self.start.elapsed().as_nanos() as u64 + 1
+        host::since(self.start).as_nanos() as u64 + 1
     }
 
     /// Runs until the stop flag is set.

@@ -4,13 +4,14 @@
 //! writes small output itself. The forwarding thread runs the loop while the worker is busy or waits for the disk.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::shared::Shared;
 use super::EventLoop;
+use crate::host::{NextTurn, Turns};
 use crate::steps::Activity;
 use crate::sys::{lock, Poll, Waker};
 
@@ -88,6 +89,38 @@ impl SharedLoop {
             state.standby_until_ns = 0;
             self.wake_forwarding_thread();
         }
+    }
+}
+
+/// The forwarding thread of a simulated process. Dropping it closes the sockets.
+pub(crate) struct StandbyTurns(pub(crate) Arc<SharedLoop>);
+
+impl StandbyTurns {
+    pub(crate) fn new(mut event_loop: EventLoop) -> io::Result<Self> {
+        let shared_loop = event_loop.share()?;
+        shared_loop.standby.add(shared_loop.alarm.fd(), 0, true, false)?;
+        *lock(&shared_loop.state) = Some(State { event_loop, standby_until_ns: 0 });
+        Ok(Self(shared_loop))
+    }
+}
+
+impl Turns for StandbyTurns {
+    fn input_fd(&self) -> RawFd {
+        self.0.standby.as_fd().as_raw_fd()
+    }
+
+    fn take_turn(&mut self) -> NextTurn {
+        if self.0.shared.stop.load(Ordering::Acquire) {
+            return NextTurn::Never;
+        }
+        self.0.alarm.reset();
+        lock(&self.0.state).as_mut().and_then(State::take_standby_turn).map(Duration::from_nanos).into()
+    }
+}
+
+impl Drop for StandbyTurns {
+    fn drop(&mut self) {
+        lock(&self.0.state).take();
     }
 }
 

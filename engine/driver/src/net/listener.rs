@@ -6,12 +6,11 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use natsfleet_core::connections::Admission;
 use natsfleet_core::monitoring::AcceptInfo;
 
-use crate::sys::random_bytes;
+use crate::host;
 
 const NONCE_BYTES: usize = 11;
 
@@ -38,7 +37,8 @@ impl ListenerConfig {
     /// Returns a random nonce, or an empty one if this listener sends none.
     pub(crate) fn new_nonce(&self) -> io::Result<String> {
         if self.nonce {
-            random_bytes().map(encode_nonce)
+            let mut bytes = [0; NONCE_BYTES];
+            host::fill_random(&mut bytes).map(|()| encode_nonce(bytes))
         } else {
             Ok(String::new())
         }
@@ -65,7 +65,7 @@ impl ListenerConfig {
             info.push(b'"');
         }
         info.extend_from_slice(rest);
-        let at_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
+        let at_ns = host::wall_ns() as u64;
         let accept_info = AcceptInfo {
             listener: self.number,
             ip: ip.into(),

@@ -6,7 +6,9 @@ mod peers;
 
 #[cfg(test)]
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
+
+use natsfleet_driver::host;
 
 #[cfg(test)]
 pub(crate) use agreement::{EARLIEST_NS, POSTPONEMENT_NS};
@@ -37,7 +39,7 @@ pub(crate) struct ClockFaults {
 
 impl Clock {
     pub(crate) fn system() -> Self {
-        Self::System { start: Instant::now() }
+        Self::System { start: host::now() }
     }
 
     /// Returns a clock whose monotonic time starts at zero now.
@@ -54,7 +56,7 @@ impl Clock {
     /// Returns the monotonic time.
     pub(crate) fn elapsed_ns(self) -> u64 {
         match self {
-            Self::System { start } => start.elapsed().as_nanos() as u64,
+            Self::System { start } => host::since(start).as_nanos() as u64,
             #[cfg(test)]
             Self::Manual { start_ns, wall_ns, .. } => wall_ns.load(Ordering::Relaxed) - start_ns,
         }
@@ -68,9 +70,7 @@ impl Clock {
     /// Returns the system clock's time since the Unix epoch.
     fn system_ns(self) -> i64 {
         match self {
-            Self::System { .. } => {
-                SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
-            }
+            Self::System { .. } => host::wall_ns(),
             #[cfg(test)]
             Self::Manual { faults, .. } => self.boot_ns() + faults.stepped_ns.load(Ordering::Relaxed),
         }
@@ -79,12 +79,7 @@ impl Clock {
     /// Returns a monotonic time that also advances while the machine is suspended.
     fn boot_ns(self) -> i64 {
         match self {
-            Self::System { .. } => {
-                let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-                // SAFETY: the call writes one timespec.
-                unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut time) };
-                time.tv_sec * 1_000_000_000 + time.tv_nsec
-            }
+            Self::System { .. } => host::boot_ns(),
             #[cfg(test)]
             Self::Manual { wall_ns, faults, .. } => {
                 wall_ns.load(Ordering::Relaxed) as i64 + faults.suspended_ns.load(Ordering::Relaxed)

@@ -4,13 +4,14 @@ pub(crate) mod events;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use natsfleet_core::role_link::stream_input::{runs, Capacity, KIND_BITS, PACKET_RESERVE_BYTES, PUBLISH};
 use natsfleet_driver::sys::{lock, Waker};
-use natsfleet_driver::{SharedLoop, StreamExchange};
+use natsfleet_driver::{host, SharedLoop, StreamExchange};
 use natsfleet_streams::api::{Command, Query};
 
 use crate::interface::Operation;
@@ -169,7 +170,7 @@ impl Exchange {
     /// `release_taken`.
     pub(crate) fn take(&self, timeout: Option<Duration>) -> Inbox {
         if timeout != Some(Duration::ZERO) && lock(&self.inbox).is_empty() {
-            self.wait_for_input(timeout.and_then(|timeout| Instant::now().checked_add(timeout)));
+            self.wait_for_input(timeout.and_then(|timeout| host::now().checked_add(timeout)));
         }
         let taken = std::mem::take(&mut *lock(&self.inbox));
         let mut backlog = lock(&self.backlog);
@@ -178,11 +179,24 @@ impl Exchange {
         taken
     }
 
+    /// Returns a descriptor that becomes readable with the first input after `expect_input`.
+    pub(crate) fn input_fd(&self) -> RawFd {
+        self.arrived.fd()
+    }
+
+    /// Prepares a wait on `input_fd`. Returns false if there is input already.
+    pub(crate) fn expect_input(&self) -> bool {
+        self.arrived.reset();
+        let mut inbox = lock(&self.inbox);
+        inbox.is_awaited = inbox.is_empty();
+        inbox.is_awaited
+    }
+
     /// Runs the event loop on this thread until the worker has input.
     fn wait_for_input(&self, deadline: Option<Instant>) {
         let watch = self.event_loop.watch();
         loop {
-            let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let timeout = deadline.map(|deadline| deadline.saturating_duration_since(host::now()));
             let mut inbox = lock(&self.inbox);
             if !inbox.is_empty() || timeout == Some(Duration::ZERO) {
                 return;

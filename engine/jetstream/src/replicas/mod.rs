@@ -13,3 +13,9 @@ mod responses;
 pub(crate) mod table;
 pub(crate) mod tasks;
 mod workers;
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, DefaultHasher};
+
+/// A table by a number that the server assigns. Its order is the same in every process, so that a simulation repeats.
+type NumberMap<V> = HashMap<u32, V, BuildHasherDefault<DefaultHasher>>;

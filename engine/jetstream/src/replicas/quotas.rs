@@ -100,7 +100,7 @@ fn tier_index(replicas: i64) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     server: Quota,
-    accounts: HashMap<u32, AccountQuota>,
+    accounts: super::NumberMap<AccountQuota>,
     /// The usage of each local replica, and whether it is the leader.
     local: HashMap<u32, (StreamUsage, bool)>,
     remote: HashMap<u32, StreamUsage>,

@@ -5,7 +5,7 @@
 //! another [worker](super::workers) was lent are added to the buffer when the stream returns.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use natsfleet_core::collections::hash::Rng;
@@ -34,6 +34,7 @@ use crate::replicas::replica::Replica;
 use crate::replicas::responses::Responses;
 use crate::replicas::tasks::{Apply, Deliver, Entry};
 use crate::replicas::workers::{Loan, Share, Task, Workers};
+use crate::replicas::NumberMap;
 use crate::storage::background::drop_later;
 use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
@@ -64,7 +65,7 @@ struct OpenQueries {
 
 /// The open streams and the work that each has pending.
 pub(crate) struct Replicas {
-    by_group: HashMap<u32, Box<Replica>>,
+    by_group: NumberMap<Box<Replica>>,
     workers: Workers,
     /// The entries for the next `apply_queued`.
     unapplied: BTreeMap<u32, Vec<Entry>>,
@@ -108,7 +109,7 @@ pub(crate) struct Replicas {
 impl Replicas {
     pub(crate) fn new(workers: usize, clock: Clock, now: Now, events: Arc<EventQueue>) -> Self {
         Self {
-            by_group: HashMap::new(),
+            by_group: NumberMap::default(),
             workers: Workers::new(workers),
             unapplied: BTreeMap::new(),
             effects: Effects::default(),

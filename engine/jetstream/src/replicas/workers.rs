@@ -10,7 +10,7 @@ use natsfleet_streams::stream::Effects;
 
 use crate::replicas::replica::Replica;
 use crate::storage::directories::worker_of;
-use crate::storage::task_pool::TaskPool;
+use crate::storage::task_pool::{wait_for_task, TaskPool};
 
 /// Waking a thread and waiting for it costs about as much as handling this many bytes of small messages.
 const SHARE_BYTES_MIN: usize = 32 << 10;
@@ -54,7 +54,7 @@ pub(super) struct Started<T>(Receiver<Share<T>>);
 impl<T> Started<T> {
     pub(super) fn wait(self) -> Share<T> {
         // The thread always answers, because a panic on it aborts the process.
-        self.0.recv().unwrap_or_else(|_| std::process::abort())
+        wait_for_task(&self.0).unwrap_or_else(|| std::process::abort())
     }
 }
 

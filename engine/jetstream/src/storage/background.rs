@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
 
-use super::task_pool::TaskPool;
+use super::task_pool::{wait_for_task, TaskPool};
+use natsfleet_driver::host::{self, HostFile};
 use natsfleet_driver::sys::lock;
 use natsfleet_streams::store::LoadPriority;
 
@@ -81,7 +82,7 @@ impl<T: Send + 'static> Pending<T> {
     /// Returns the result once the task has ended, and waits for that if `wait` is set.
     pub(crate) fn take(&mut self, wait: bool) -> Option<T> {
         let receiver = self.0.as_ref()?;
-        let result = if wait { receiver.recv().ok() } else { receiver.try_recv().ok() }?;
+        let result = if wait { wait_for_task(receiver) } else { receiver.try_recv().ok() }?;
         self.0 = None;
         Some(result)
     }
@@ -115,7 +116,7 @@ pub(super) fn sync_in_pieces(file: &File, bytes: u64) -> io::Result<()> {
             written => written?,
         }
     }
-    file.sync_data()
+    file.fdatasync()
 }
 
 impl Default for Background {
@@ -175,6 +176,7 @@ impl Background {
 
     /// Returns once no thread changes the directory of `group`.
     pub(super) fn wait_for_writes(&self, group: u32) {
+        host::before_blocking(|| !self.is_writing(group));
         let waited = self.writing.ended.wait_while(lock(&self.writing.groups), |groups| groups.contains_key(&group));
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }

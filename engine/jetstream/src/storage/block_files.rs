@@ -9,6 +9,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use natsfleet_driver::host::{fill_random, HostFile};
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{
     BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, Rewrite, StorageError,
@@ -22,7 +23,7 @@ use super::file_cache::{FileCache, FileKey};
 use super::file_system::{copy_up, create_directory, if_found, sync_directory, FILE_MODE};
 use super::page_cache::{self, Loads};
 use super::wal_files::WAL_DIRECTORY;
-use natsfleet_driver::sys::{fill_random, lock};
+use natsfleet_driver::sys::lock;
 
 /// A smaller read than this costs the same. A larger one would often decrypt a second frame.
 const AUTHENTICATED_READ_BYTES: usize = 256;
@@ -245,7 +246,7 @@ impl BlockFiles {
             let mut content = self.wrap(file, name)?;
             content.start_anew()?;
             let written = content.write(0, bytes)?;
-            content.file().set_len(written.end)?;
+            content.file().ftruncate(written.end)?;
             sync_in_pieces(content.file(), written.end)
         };
         let written = options.clone().truncate(true).open(&temp_path).and_then(put);
@@ -294,7 +295,7 @@ impl BlockFiles {
         let copy = self.with_file(name, false, |file| {
             if !is_shared(file)? {
                 ranges.iter().try_for_each(|range| file.zero_range(range.start, (range.end - range.start) as usize))?;
-                return file.file().sync_data().map(|()| None);
+                return file.file().fdatasync().map(|()| None);
             }
             let mut bytes = vec![0; file.length()? as usize];
             file.salvage(0, &mut bytes).map(|_| Some(bytes))
@@ -480,7 +481,7 @@ impl BlockStorage for BlockFiles {
                 self.with_file(name, false, |file| erase_journal::erase(&self.directory, name, file, ranges))?
             }
             Some(ranges) => self.write_erased(name, ranges)?,
-            None => self.with_file(name, false, |file| file.file().sync_data())?,
+            None => self.with_file(name, false, |file| file.file().fdatasync())?,
         }
         self.erased.remove(&name);
         self.sync_name(name).map_err(|error| to_storage_error(&error))

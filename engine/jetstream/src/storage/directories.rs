@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use natsfleet_driver::host::HostFile;
 use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageError};
 
 use super::background::Background;
@@ -321,8 +322,7 @@ impl StreamDirs {
         create_directory(&target)?;
         for name in self.files(group)? {
             let [from, to] = [&self.path(group), &target].map(|directory| directory.join(name.to_string()));
-            fs::hard_link(&from, &to)
-                .or_else(|_| fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.sync_all()))?;
+            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.fsync()))?;
         }
         sync_directory(&target)?;
         sync_directory(&self.quarantine).map(|()| target)

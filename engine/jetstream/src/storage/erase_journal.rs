@@ -7,11 +7,12 @@
 //! and the frames are each preceded by their length as a `u16`.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use natsfleet_driver::host::HostFile;
 use natsfleet_streams::store::FileName;
 
 use super::encryption::{EncryptedFile, Patch};
@@ -67,15 +68,15 @@ impl Journal {
 
     fn store(&self, directory: &Path) -> io::Result<()> {
         let mut options = OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(FILE_MODE).open(directory.join(FILE))?;
-        file.write_all(&self.encode())?;
-        file.sync_data()?;
+        let file = options.write(true).create(true).truncate(true).mode(FILE_MODE).open(directory.join(FILE))?;
+        file.pwrite_all(&self.encode(), 0)?;
+        file.fdatasync()?;
         sync_directory(directory)
     }
 
     fn apply(&self, content: &EncryptedFile) -> io::Result<()> {
-        self.patches.iter().try_for_each(|patch| content.file().write_all_at(&patch.bytes, patch.position))?;
-        content.file().sync_data()
+        self.patches.iter().try_for_each(|patch| content.file().pwrite_all(&patch.bytes, patch.position))?;
+        content.file().fdatasync()
     }
 }
 
@@ -148,7 +149,7 @@ mod tests {
         assert_eq!(&read, b"kept, secret, kept");
 
         journal.store(&directory).unwrap();
-        content.file().write_all_at(&journal.patches[0].bytes[..25], journal.patches[0].position).unwrap();
+        content.file().pwrite_all(&journal.patches[0].bytes[..25], journal.patches[0].position).unwrap();
         open().read(name, 0, &mut read).unwrap();
         assert_eq!(&read, b"kept, \0\0\0\0\0\0, kept");
         assert!(!directory.join(FILE).exists());

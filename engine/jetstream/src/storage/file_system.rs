@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
+use natsfleet_driver::host::HostFile;
+
 use rustix::fs::{ioctl_getflags, ioctl_setflags, AtFlags, FsWord, IFlags, Timespec, Timestamps, CWD, UTIME_NOW};
 
 const STAT_BLOCK_BYTES: u64 = 512;
@@ -27,7 +29,7 @@ thread_local! {
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     #[cfg(test)]
     DIRECTORY_SYNCS.set(DIRECTORY_SYNCS.get() + 1);
-    File::open(directory)?.sync_all()
+    File::open(directory)?.fsync()
 }
 
 /// Creates a directory and its parents with mode 0700.

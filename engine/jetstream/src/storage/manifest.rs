@@ -16,17 +16,19 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 
+use natsfleet_driver::host::HostFile;
 use natsfleet_driver::sys::lock;
 use natsfleet_streams::formats::MANIFEST;
 use natsfleet_streams::store::{has_valid_checksum, PageFile};
 use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
 use rustix::io::Errno;
 
+use super::background::Pending;
 use super::failures::Failures;
 use super::file_system::{sync_directory, FILE_MODE};
 use super::fingerprint::{is_linked, Fingerprint, Identity};
+use super::task_pool::TaskPool;
 
 const FILE: &str = "manifest";
 const HEADER_BYTES: usize = 64;
@@ -76,7 +78,8 @@ pub(crate) struct Manifest {
     free: Vec<usize>,
     is_damaged: bool,
     is_unsynced: bool,
-    syncing: Option<JoinHandle<()>>,
+    sync_thread: TaskPool,
+    syncing: Pending<()>,
     failures: Failures,
 }
 
@@ -108,7 +111,8 @@ impl Manifest {
             free: Vec::new(),
             is_damaged: false,
             is_unsynced: false,
-            syncing: None,
+            sync_thread: TaskPool::new("nf-manifest", 1),
+            syncing: Pending::default(),
             failures: Failures::default(),
         };
         let Some(stored) = stored else { return Ok(manifest) };
@@ -191,7 +195,7 @@ impl Manifest {
         self.image.resize(self.image.len().max(range.end), 0);
         if self.image[range.clone()] != *record {
             self.image[range].copy_from_slice(record);
-            self.file.take_if(|file| file.write_all_at(record, position as u64).is_err());
+            self.file.take_if(|file| file.pwrite_all(record, position as u64).is_err());
             self.is_unsynced = true;
         }
     }
@@ -202,12 +206,12 @@ impl Manifest {
             (self.file, self.is_damaged) = (None, true);
         }
         let Some(file) = &self.file else { return self.write() };
-        if self.is_unsynced && self.syncing.as_ref().is_none_or(JoinHandle::is_finished) {
+        self.syncing.take(false);
+        if self.is_unsynced && !self.syncing.is_started() {
             let file = Arc::clone(file);
             // If the fsync fails, the file only lags further.
-            let sync = move || drop(file.sync_data());
-            self.syncing = std::thread::Builder::new().name("nf-manifest".into()).spawn(sync).ok();
-            self.is_unsynced = self.syncing.is_none();
+            self.sync_thread.spawn(self.syncing.start(move || drop(file.fdatasync())));
+            self.is_unsynced = false;
         }
         Ok(())
     }
@@ -221,7 +225,7 @@ impl Manifest {
     /// Like `sync`, for a background thread: the stream worker can lock the manifest during the fsync.
     pub(super) fn sync_shared(manifest: &Mutex<Self>) -> io::Result<()> {
         let file = lock(manifest).file.clone();
-        match file.map(|file| file.sync_data()) {
+        match file.map(|file| file.fdatasync()) {
             Some(Ok(())) => Ok(()),
             _ => lock(manifest).write(),
         }
@@ -229,7 +233,7 @@ impl Manifest {
 
     /// Makes all records durable.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        self.file.take_if(|file| file.sync_data().is_err());
+        self.file.take_if(|file| file.fdatasync().is_err());
         self.is_unsynced = false;
         match self.file {
             Some(_) => Ok(()),
@@ -242,9 +246,9 @@ impl Manifest {
         let put = |path: &Path, create: bool| {
             let mut options = OpenOptions::new();
             let file = options.read(true).write(true).create(create).truncate(false).mode(FILE_MODE).open(path)?;
-            file.write_all_at(&self.image, 0)?;
-            file.set_len(self.image.len() as u64)?;
-            file.sync_data().map(|()| file)
+            file.pwrite_all(&self.image, 0)?;
+            file.ftruncate(self.image.len() as u64)?;
+            file.fdatasync().map(|()| file)
         };
         let temp_path = self.path.with_extension("new");
         let replaced = put(&temp_path, true).and_then(|file| fs::rename(&temp_path, &self.path).map(|()| file));

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use natsfleet_driver::host::{self, FileChange, HostFile};
+
 use super::failures::Failures;
 use super::file_system::{has_holes, overwrite_in_place};
 
@@ -39,6 +41,7 @@ impl DiskSize {
 
 /// Preallocates a range of the file, so that later writes do not run out of space.
 pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<()> {
+    host::before_change(file, FileChange::Allocate { end: range.end })?;
     let start = libc::off_t::try_from(range.start).map_err(io::Error::other)?;
     let length = libc::off_t::try_from(range.end - range.start).map_err(io::Error::other)?;
     // The C library emulates this call on file systems without `fallocate`, which rustix does not. The fault tests also
@@ -73,6 +76,9 @@ impl Reserve {
 
     /// Returns the file system's size, or `None` if it reports none.
     pub(crate) fn disk(&self) -> Option<DiskSize> {
+        if let Some(host::DiskSize { total, free }) = host::simulator().map(host::Simulator::disk_size) {
+            return Some(DiskSize { total, free });
+        }
         let stat = rustix::fs::fstatvfs(&self.directory).ok()?;
         (stat.f_blocks > 0).then(|| DiskSize {
             total: stat.f_blocks.saturating_mul(stat.f_frsize),
@@ -122,9 +128,9 @@ impl Reserve {
     }
 
     fn shrink(&mut self, file: &File, bytes: u64) -> io::Result<()> {
-        file.set_len(bytes)?;
+        file.ftruncate(bytes)?;
         self.bytes = bytes;
-        file.sync_all()
+        file.fsync()
     }
 
     /// Shrinks the reserve until `bytes` are free on disk or the reserve is empty.

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Instant;
 
+use natsfleet_driver::host;
 use natsfleet_driver::sys::{lock, lower_thread_priority};
 
 type Task = Box<dyn FnOnce() + Send>;
@@ -29,15 +30,25 @@ pub(crate) fn disk_waits() -> DiskWaitTotals {
 
 /// Measures the time until a task starts.
 fn count_wait(task: Task) -> Task {
-    let queued = Instant::now();
+    let queued = host::now();
     lock(&DISK_WAITS).waiters += 1;
     Box::new(move || {
-        let (waited_ns, mut totals) = (queued.elapsed().as_nanos() as u64, lock(&DISK_WAITS));
+        let (waited_ns, mut totals) = (host::since(queued).as_nanos() as u64, lock(&DISK_WAITS));
         (totals.waiters, totals.waits) = (totals.waiters - 1, totals.waits + 1);
         (totals.wait_ns, totals.longest_ns) = (totals.wait_ns + waited_ns, totals.longest_ns.max(waited_ns));
         drop(totals);
         task();
     })
+}
+
+/// Waits for the result that a task sends. Returns `None` if the task has ended without one.
+pub(crate) fn wait_for_task<T>(results: &Receiver<T>) -> Option<T> {
+    let mut result = None;
+    host::before_blocking(|| {
+        result = results.try_recv().ok();
+        result.is_some()
+    });
+    result.or_else(|| results.recv().ok())
 }
 
 #[derive(Default)]
@@ -89,6 +100,15 @@ impl TaskPool {
 
     /// Queues a task. If the system allows no thread at all, the task runs on the caller's.
     pub(crate) fn spawn(&self, task: impl FnOnce() + Send + 'static) {
+        if let Some(simulator) = host::simulator() {
+            // The task keeps the queue alive, so that no other pool gets its address.
+            let (queue, shared) = (Arc::as_ptr(&self.shared).addr(), Arc::clone(&self.shared));
+            let task = Box::new(move || {
+                task();
+                drop(shared);
+            });
+            return simulator.queue_task((self.threads_max == 1).then_some(queue), task);
+        }
         let mut queue = lock(&self.shared.queue);
         let (is_busy, may_grow) = (queue.idle <= queue.tasks.len(), queue.threads < self.threads_max);
         if is_busy && may_grow {

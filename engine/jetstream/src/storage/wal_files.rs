@@ -20,12 +20,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use natsfleet_driver::host::{self, HostFile};
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::{FileError, Part, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 
@@ -133,7 +133,7 @@ impl WalDir {
     pub fn open(directory: &Path, keys: Keys) -> io::Result<Self> {
         create_directory(directory)?;
         if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            File::open(parent)?.sync_all()?;
+            File::open(parent)?.fsync()?;
         }
         let directory_handle = Arc::new(File::open(directory)?);
         let mut spares = Vec::new();
@@ -180,14 +180,13 @@ impl WalDir {
     }
 
     /// Lets writes run on another thread, which calls `on_done` after each.
-    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + Sync + 'static) -> io::Result<()> {
-        self.thread = Some(WalThreads::start(on_done)?);
-        Ok(())
+    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + Sync + 'static) {
+        self.thread = Some(WalThreads::new(on_done));
     }
 
-    /// Waits up to `timeout` for the oldest background write. Returns false if it is still running.
-    pub(crate) fn wait_for_write(&mut self, timeout: Duration) -> bool {
-        self.thread.as_mut().is_none_or(|thread| thread.wait(timeout))
+    /// Returns whether the oldest background write has ended, and waits for that if `wait` is set.
+    pub(crate) fn has_write_ended(&mut self, wait: bool) -> bool {
+        self.thread.as_mut().is_none_or(|thread| thread.has_ended(wait))
     }
 
     /// Returns for how long the oldest background write has been running.
@@ -216,7 +215,7 @@ impl WalDir {
                 return Ok(true);
             }
         }
-        self.directory_handle.sync_all().map(|()| false)
+        self.directory_handle.fsync().map(|()| false)
     }
 
     pub(crate) fn remove_spares(&mut self) {
@@ -278,7 +277,7 @@ impl WalDir {
     /// A segment that came back after that would be unreadable or followed by a gap, and both count as damage.
     fn sync_spares(&mut self) -> io::Result<()> {
         if self.has_unsynced_spare {
-            self.directory_handle.sync_all()?;
+            self.directory_handle.fsync()?;
             self.has_unsynced_spare = false;
         }
         Ok(())
@@ -294,7 +293,7 @@ impl WalDir {
         match &output {
             _ if !opened.is_direct => {}
             Some(_) => self.queued.push(Operation::SyncAll(directory)),
-            None => directory.sync_all()?,
+            None => directory.fsync()?,
         }
         self.segment(segment)?.is_unused = false;
         self.output = output.map(|output| (segment, output));
@@ -321,7 +320,7 @@ impl WalDir {
         }
         self.perform_queued()?;
         let content = &mut self.segment(segment)?.content;
-        content.file().write_all_at(&vec![0; (zeros.end - zeros.start) as usize], zeros.start)?;
+        content.file().pwrite_all(&vec![0; (zeros.end - zeros.start) as usize], zeros.start)?;
         match parts {
             [only] => content.write(offset, only).map(drop),
             _ => content.write(offset, &parts.concat()).map(drop),
@@ -338,9 +337,9 @@ impl WalDir {
             return if self.is_deferring { Ok(()) } else { self.perform_queued() };
         }
         self.perform_queued()?;
-        let start = Instant::now();
-        let result = self.segment(segment)?.content.file().sync_data();
-        self.observe(Performed { result, sync_latencies: vec![start.elapsed()] })
+        let start = host::now();
+        let result = self.segment(segment)?.content.file().fdatasync();
+        self.observe(Performed { result, sync_latencies: vec![host::since(start)] })
     }
 
     fn perform_queued(&mut self) -> io::Result<()> {
@@ -351,7 +350,7 @@ impl WalDir {
     fn observe(&mut self, performed: Performed) -> io::Result<()> {
         for latency in performed.sync_latencies {
             self.fsync_latency.observe(latency);
-            self.offload.observe_sync(latency, Instant::now());
+            self.offload.observe_sync(latency, host::now());
         }
         self.payloads.on_write_ended(performed.result.is_ok());
         performed.result
@@ -369,7 +368,7 @@ impl WalDir {
             fs::rename(self.directory.join(&file), target.join(file))?;
         }
         fs::rename(self.path(segment), target.join(format!("{name}.log")))?;
-        self.directory_handle.sync_all()
+        self.directory_handle.fsync()
     }
 }
 
@@ -439,7 +438,7 @@ impl WalFiles for WalDir {
     }
 
     fn defer(&mut self, bytes: usize) -> bool {
-        let offloads = self.offload.offloads(bytes, Instant::now());
+        let offloads = self.offload.offloads(bytes, host::now());
         (self.is_deferring, self.is_filling) =
             (self.thread.as_ref().is_some_and(|all| offloads || all.is_busy()), false);
         self.is_deferring
@@ -447,7 +446,7 @@ impl WalFiles for WalDir {
 
     /// Writes through the page cache do not overlap, because one fsync could take the error that is meant for another.
     fn overlap_spacing_ns(&self) -> Option<u64> {
-        let spacing = self.offload.overlap_spacing(Instant::now()).filter(|_| !self.is_filling)?;
+        let spacing = self.offload.overlap_spacing(host::now()).filter(|_| !self.is_filling)?;
         let (segment, output) = self.output.as_ref()?;
         (self.open.get(segment)?.is_direct && output.is_direct()).then_some(spacing.as_nanos() as u64)
     }
@@ -469,7 +468,7 @@ impl WalFiles for WalDir {
         let Some(ended) = self.thread.as_mut().and_then(WalThreads::take_result) else { return Poll::Pending };
         let thread::Ended { performed, has_overlapped } = ended;
         if let [latency] = performed.sync_latencies[..] {
-            self.offload.observe_overlap(latency, has_overlapped, Instant::now());
+            self.offload.observe_overlap(latency, has_overlapped, host::now());
         }
         Poll::Ready(self.observe(performed).map_err(|error| to_file_error(&error)))
     }
@@ -501,7 +500,7 @@ impl WalFiles for WalDir {
         let Ok(opened) = self.segment(segment) else { return };
         let Ok(Some(size)) = opened.content.size_for(bytes) else { return };
         // If truncation fails, the space is freed when the segment is removed.
-        if size < opened.bytes / TRUNCATE_DIVISOR && opened.content.file().set_len(size).is_ok() {
+        if size < opened.bytes / TRUNCATE_DIVISOR && opened.content.file().ftruncate(size).is_ok() {
             opened.bytes = size;
             opened.watch.on_resized();
         }
@@ -592,7 +591,7 @@ mod tests {
     fn segment_that_another_thread_creates_is_usable_or_reports_its_failure() {
         let directory = temp_dir("ahead");
         let mut files = WalDir::open(&directory, Keys::default()).unwrap();
-        files.start_thread(|| {}).unwrap();
+        files.start_thread(|| {});
         files.start_create(1, 1 << 16);
         while files.is_creating() {
             std::thread::yield_now();
@@ -612,7 +611,7 @@ mod tests {
         let settings = RaftConfig { segment_bytes: 300_001, segments_kept: 100, ..RaftConfig::new(1, 7) };
         let mut files = WalDir::open(&directory, Keys::default()).unwrap();
         files.writes_through = true;
-        files.start_thread(|| {}).unwrap();
+        files.start_thread(|| {});
         let (mut raft, _) = MultiRaft::open(files, settings.clone(), 1).unwrap();
         raft.create(5, &[raft.peer_id()], 1);
         let entries: Vec<Vec<u8>> = (1..30).map(|at| vec![at; [70_001, 3, 400_000][usize::from(at) % 3]]).collect();
@@ -621,7 +620,7 @@ mod tests {
             raft.ready(now_ns, &mut ready);
             while raft.is_writing() {
                 in_background += 1;
-                raft.files().wait_for_write(Duration::MAX);
+                raft.files().has_write_ended(true);
                 raft.ready(now_ns, &mut ready);
             }
             raft.propose(5, entry.clone(), now_ns).unwrap();
@@ -649,7 +648,7 @@ mod tests {
     /// Removes five segments while the thread for removals is held up, until the returned sender is dropped.
     fn remove_segments_slowly(directory: &Path) -> (WalDir, std::sync::mpsc::Sender<()>) {
         let mut files = WalDir::open(directory, Keys::default()).unwrap();
-        files.start_thread(|| {}).unwrap();
+        files.start_thread(|| {});
         (1..=6).for_each(|segment| files.create(segment, 8192).unwrap());
         let (release, held) = std::sync::mpsc::channel();
         files.run_removal(move || _ = held.recv());

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use natsfleet_driver::host;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{
@@ -28,11 +29,9 @@ const PLAN_LIMITS: PlanLimits = PlanLimits { file_bytes_min: 2 << 20, message_by
 
 impl StreamWorker {
     /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
-    pub(super) fn start_wal_thread(&mut self) {
+    pub(crate) fn start_wal_thread(&mut self) {
         let exchange = Arc::clone(&self.exchange);
-        if let Err(error) = self.raft.files().start_thread(move || exchange.wake_worker()) {
-            self.events.warn(format!("the WAL thread could not be started, so streams wait for each fsync: {error}"));
-        }
+        self.raft.files().start_thread(move || exchange.wake_worker());
     }
 
     /// Like `commit`, but returns only when no write is in flight and no stream is busy or paused.
@@ -41,7 +40,9 @@ impl StreamWorker {
             |Self { raft, replicas, .. }: &Self| raft.is_writing() || replicas.has_busy() || !raft.paused().is_empty();
         self.commit();
         while is_unfinished(self) && self.state != super::State::Halted {
-            self.raft.files().wait_for_write(STALL_MAX);
+            self.raft.files().has_write_ended(true);
+            // A busy stream waits for a read on another thread.
+            host::before_blocking(|| false);
             self.commit();
         }
     }
@@ -51,7 +52,7 @@ impl StreamWorker {
     pub(super) fn commit(&mut self) {
         let _step = Activity::Raft.enter();
         let is_stalled = self.raft.files().writing_for().is_some_and(|duration| duration > STALL_MAX);
-        if self.raft.files().wait_for_write(if is_stalled { Duration::MAX } else { Duration::ZERO }) {
+        if self.raft.files().has_write_ended(is_stalled) {
             self.exchange.release_taken();
             self.stall_timer.on_write_end();
         }

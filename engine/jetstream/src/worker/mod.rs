@@ -21,10 +21,12 @@ mod requests;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::os::fd::RawFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use natsfleet_core::role_link::stream_input::{self, TRACED_PUBLISH};
+use natsfleet_driver::host::{NextTurn, Turns};
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::formats::Rule;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
@@ -227,7 +229,6 @@ impl StreamWorker {
 
     /// Runs until stopped.
     pub(crate) fn run(&mut self) {
-        self.start_wal_thread();
         while self.state == State::Running {
             let timeout = self.timeout().into_iter().chain(natsfleet_driver::allocator::release_unused()).min();
             self.run_once(timeout);
@@ -457,5 +458,22 @@ impl StreamWorker {
         self.commit_and_wait();
         self.raft.close(self.clock.elapsed_ns());
         self.check_files(FileChecks::finish);
+    }
+}
+
+impl Turns for StreamWorker {
+    fn input_fd(&self) -> RawFd {
+        self.exchange.input_fd()
+    }
+
+    fn take_turn(&mut self) -> NextTurn {
+        self.run_once(Some(Duration::ZERO));
+        match self.state {
+            State::Running if self.exchange.expect_input() => return self.timeout().into(),
+            State::Running => return NextTurn::After(Duration::ZERO),
+            State::Stopping => self.close(),
+            State::Halted => {}
+        }
+        NextTurn::Never
     }
 }

@@ -17,7 +17,7 @@ use std::io;
 use std::ops::Range;
 
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey, NONCE_LEN};
-use natsfleet_driver::sys::fill_random;
+use natsfleet_driver::host::fill_random;
 use natsfleet_streams::formats;
 
 use super::keys::{Cipher, Key};

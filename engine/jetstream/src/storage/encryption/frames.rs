@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+
+use natsfleet_driver::host::HostFile;
 
 use super::file_key::{FileKey, Frame, Nonces, FRAME_OVERHEAD, HEADER_BYTES};
 use super::read_full;
@@ -236,7 +237,7 @@ impl Frames {
             batch.resize((frame.position - position) as usize, 0);
             self.key.encrypt(frame, &bytes[overlap(&frame.content(), &content)], &mut nonces, &mut batch)?;
             if batch.len() as u64 >= BATCH_PAGES * PAGE_BYTES || frame.content().end == content.end {
-                file.write_all_at(&batch, position)?;
+                file.pwrite_all(&batch, position)?;
                 position = frame.end();
                 batch.clear();
             }

@@ -13,13 +13,13 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+
+use natsfleet_driver::host::{fill_random, HostFile};
 
 use aes::Aes256;
 use chacha20::cipher::{self, KeyIvInit, StreamCipherSeek};
 use chacha20::ChaCha20;
 use ctr::Ctr64BE;
-use natsfleet_driver::sys::fill_random;
 
 use super::keys::{Cipher, Key, StreamCipher};
 use super::read_full;
@@ -48,7 +48,7 @@ impl Keystream {
     pub(super) fn create(file: &File, key: &Key, cipher: StreamCipher) -> io::Result<Self> {
         let mut salt = [0; 16];
         fill_random(&mut salt)?;
-        file.write_all_at(&header(key, &salt), 0)?;
+        file.pwrite_all(&header(key, &salt), 0)?;
         Ok(Self { key_id: key.id, cipher, secret: key.derive(&[&salt]) })
     }
 
@@ -80,7 +80,7 @@ impl Keystream {
         for chunk in bytes.chunks(CHUNK_BYTES) {
             let mut chunk = chunk.to_vec();
             self.apply(offset, &mut chunk)?;
-            file.write_all_at(&chunk, HEADER_BYTES + offset)?;
+            file.pwrite_all(&chunk, HEADER_BYTES + offset)?;
             offset += chunk.len() as u64;
         }
         Ok(())

@@ -16,7 +16,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use natsfleet_driver::sys::fill_random;
+use natsfleet_driver::host::{fill_random, HostFile};
 use natsfleet_streams::formats;
 use natsfleet_streams::store::FileName;
 use natsfleet_streams::wal::PREAMBLE_BYTES;
@@ -196,7 +196,7 @@ impl EncryptedFile {
             Cipher::Unauthenticated(cipher) => Layout::Keystream(Keystream::create(&self.file, key, cipher)?),
             Cipher::Authenticated(algorithm) => {
                 let key = FileKey::generate(key, algorithm, &self.id.to_string())?;
-                self.file.write_all_at(&key.header(), 0)?;
+                self.file.pwrite_all(&key.header(), 0)?;
                 Layout::Frames(Box::new(Frames::new(key, self.id.fixed_pages())))
             }
         };
@@ -207,7 +207,7 @@ impl EncryptedFile {
     /// the WAL's preamble. Returns the part of the file written.
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<Range<u64>> {
         match &mut self.layout {
-            Layout::Plain => self.file.write_all_at(bytes, offset)?,
+            Layout::Plain => self.file.pwrite_all(bytes, offset)?,
             Layout::Keystream(keystream) => keystream.write(&self.file, offset, bytes)?,
             Layout::Frames(frames) => return frames.write(&self.file, offset, bytes),
             Layout::Unreadable => return self.start_anew().and_then(|()| self.write(offset, bytes)),
@@ -218,7 +218,7 @@ impl EncryptedFile {
     /// Overwrites a range of an unauthenticated file with unencrypted zeros. Later reads of the range return
     /// unspecified bytes.
     pub(crate) fn zero_range(&self, offset: u64, bytes: usize) -> io::Result<()> {
-        self.file.write_all_at(&vec![0; bytes], self.data_position() + offset)
+        self.file.pwrite_all(&vec![0; bytes], self.data_position() + offset)
     }
 
     /// Returns the writes that replace `ranges` of an authenticated file with zeros.
@@ -239,9 +239,9 @@ impl EncryptedFile {
 
     /// Durably overwrites the header of an authenticated file. Its content can then never be decrypted.
     pub(crate) fn destroy(&mut self) -> io::Result<()> {
-        self.file.write_all_at(&vec![0; self.header().len()], 0)?;
+        self.file.pwrite_all(&vec![0; self.header().len()], 0)?;
         self.layout = Layout::Unreadable;
-        self.file.sync_data()
+        self.file.fdatasync()
     }
 
     /// Fills `into` from `offset`, where the caller knows that data was written. A failed authentication is reported.

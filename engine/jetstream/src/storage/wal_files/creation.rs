@@ -6,6 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use natsfleet_driver::host::HostFile;
+
 use super::damage::Watch;
 use super::output::{Operation, BLOCK_BYTES};
 use super::{Segment, WalDir};
@@ -56,7 +58,7 @@ struct NewSegment {
 impl NewSegment {
     fn create(self) -> io::Result<(u64, Segment)> {
         if self.must_sync_spares {
-            self.directory.sync_all()?;
+            self.directory.fsync()?;
         }
         let source = self.spare.as_ref().unwrap_or(&self.path);
         let opened =
@@ -68,7 +70,7 @@ impl NewSegment {
         }
         let Self { number, bytes, is_direct, .. } = self;
         if !is_direct {
-            self.directory.sync_all()?;
+            self.directory.fsync()?;
         }
         let filled = if self.spare.is_some() { bytes } else { 0 };
         Ok((number, Segment { content, bytes, filled, is_unused: true, is_direct, watch: Watch::Unseen }))
@@ -86,7 +88,7 @@ impl NewSegment {
         // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
         content.start_anew()?;
         if !self.is_sync_deferred && (self.spare.is_none() || self.keys.is_enabled()) {
-            content.file().sync_all()?;
+            content.file().fsync()?;
         }
         Ok(content)
     }
@@ -143,7 +145,7 @@ impl WalDir {
         if is_sync_deferred {
             match segment.content.file().try_clone() {
                 Ok(file) => self.queued.push(Operation::SyncAll(Arc::new(file))),
-                Err(_) => segment.content.file().sync_all()?,
+                Err(_) => segment.content.file().fsync()?,
             }
         }
         self.open.insert(number, segment);

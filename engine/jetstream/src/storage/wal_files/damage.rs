@@ -4,6 +4,7 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::sync::Arc;
 
+use natsfleet_driver::host::HostFile;
 use natsfleet_streams::wal::SegmentChange;
 
 use super::{list_segments, WalDir};
@@ -95,7 +96,7 @@ impl WalDir {
                 self.quarantine_segment(number, "the segment appeared when the directory of the WAL was replaced")?;
             }
         }
-        handle.sync_all()?;
+        handle.fsync()?;
         self.directory_handle = handle;
         Ok(())
     }

@@ -6,11 +6,12 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use natsfleet_driver::host::{self, HostFile};
 use natsfleet_streams::wal::{Part, PayloadFile};
 use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
 use rustix::io::Errno;
@@ -79,8 +80,8 @@ impl Operation {
                 write(&file, position, bytes.as_slice()).map(|()| None)
             }
             Self::WritePayloads { directory, files } => write_payload_files(&directory, &files).map(|()| None),
-            Self::SyncData(file) => file.sync_data().map(|()| Some(since.elapsed())),
-            Self::SyncAll(file) => file.sync_all().map(|()| None),
+            Self::SyncData(file) => file.fdatasync().map(|()| Some(host::since(since))),
+            Self::SyncAll(file) => file.fsync().map(|()| None),
         }
     }
 }
@@ -95,11 +96,11 @@ pub(super) struct Performed {
 
 /// Performs operations in order, up to the first that fails.
 pub(super) fn perform(operations: Vec<Operation>) -> Performed {
-    let (mut sync_latencies, mut since) = (Vec::new(), Instant::now());
+    let (mut sync_latencies, mut since) = (Vec::new(), host::now());
     let result = operations.into_iter().try_for_each(|operation| {
         if let Some(latency) = operation.perform(since)? {
             sync_latencies.push(latency);
-            since = Instant::now();
+            since = host::now();
         }
         Ok(())
     });
@@ -107,11 +108,11 @@ pub(super) fn perform(operations: Vec<Operation>) -> Performed {
 }
 
 fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
-    match file.write_all_at(bytes, position) {
+    match file.pwrite_all(bytes, position) {
         // Some file systems accept `O_DIRECT` when opening but not when writing, or need a larger alignment.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
             _ = fcntl_setfl(file, OFlags::empty());
-            file.write_all_at(bytes, position)
+            file.pwrite_all(bytes, position)
         }
         written => written,
     }
@@ -124,12 +125,12 @@ fn write_payload_files(directory: &Path, files: &[PayloadFile]) -> io::Result<()
         let file =
             OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(directory.join(name.to_string()))?;
         for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(content.chunks(PIECE_BYTES)) {
-            file.write_all_at(piece, offset)?;
+            file.pwrite_all(piece, offset)?;
             start_writeback(&file, offset..offset + piece.len() as u64);
         }
         written.push(file);
     }
-    written.iter().try_for_each(File::sync_data)
+    written.iter().try_for_each(File::fdatasync)
 }
 
 fn keep(part: &Part<'_>) -> Arc<Vec<u8>> {

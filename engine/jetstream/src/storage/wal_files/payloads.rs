@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use natsfleet_driver::host;
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::PayloadFile;
 
@@ -28,14 +29,14 @@ pub(super) struct Payloads {
 
 impl Payloads {
     pub(super) fn is_paused(&self) -> bool {
-        self.failed_at.is_some_and(|failed_at| failed_at.elapsed() < PAUSE)
+        self.failed_at.is_some_and(|failed_at| host::since(failed_at) < PAUSE)
     }
 
     pub(super) fn on_write_ended(&mut self, is_durable: bool) {
         if is_durable {
             self.durable.extend(self.writing.drain(..));
         } else if !std::mem::take(&mut self.writing).is_empty() {
-            self.failed_at = Some(Instant::now());
+            self.failed_at = Some(host::now());
         }
     }
 

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
+use natsfleet_driver::host::HostFile;
+
 use super::WalDir;
 use crate::storage::background::Pending;
 use crate::storage::failures::remove_if_present;
@@ -62,7 +64,7 @@ impl WalDir {
     pub(super) fn discard_spare(&mut self, spare: PathBuf) {
         let (directory, failures) = (Arc::clone(&self.directory_handle), self.failures.clone());
         self.run_removal(move || {
-            failures.note(&spare, "removed", directory.sync_all().and_then(|()| remove_if_present(&spare)));
+            failures.note(&spare, "removed", directory.fsync().and_then(|()| remove_if_present(&spare)));
         });
     }
 }

@@ -1,39 +1,27 @@
 //! The threads that write and fsync the WAL while the stream worker continues (ADR-0040).
 
 use std::collections::VecDeque;
-use std::io;
-use std::sync::mpsc::{channel, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use natsfleet_driver::host;
+
 use super::output::{perform, Operation, Performed};
+use crate::storage::task_pool::{wait_for_task, TaskPool};
 
 type OnDone = Arc<dyn Fn() + Send + Sync>;
 
 struct WalThread {
-    jobs: Option<Sender<Vec<Operation>>>,
+    pool: TaskPool,
+    completed: Sender<Performed>,
     results: Receiver<Performed>,
-    thread: Option<JoinHandle<()>>,
 }
 
 impl WalThread {
-    fn start(on_done: OnDone) -> io::Result<Self> {
-        let ((jobs, queue), (completed, results)) = (channel(), channel());
-        let thread = std::thread::Builder::new().name("nf-wal".into()).spawn(move || {
-            while queue.recv().is_ok_and(|operations| completed.send(perform(operations)).is_ok()) {
-                on_done();
-            }
-        })?;
-        Ok(Self { jobs: Some(jobs), results, thread: Some(thread) })
-    }
-}
-
-impl Drop for WalThread {
-    /// No write may outlive the WAL, because the next owner of the files would not expect it.
-    fn drop(&mut self) {
-        self.jobs = None;
-        let _joined = self.thread.take().map(JoinHandle::join);
+    fn new() -> Self {
+        let (completed, results) = channel();
+        Self { pool: TaskPool::new("nf-wal", 1), completed, results }
     }
 }
 
@@ -54,7 +42,7 @@ pub(super) struct Ended {
 
 /// Runs each job on a thread of its own, and returns their results in order.
 pub(super) struct WalThreads {
-    /// All but the first are started when they are first needed.
+    /// Each is started when it is first needed.
     threads: Vec<WalThread>,
     jobs: VecDeque<Job>,
     on_done: OnDone,
@@ -66,23 +54,34 @@ impl std::fmt::Debug for WalThreads {
     }
 }
 
+impl Drop for WalThreads {
+    /// No write may outlive the WAL, because the next owner of the files would not expect it.
+    fn drop(&mut self) {
+        while self.is_busy() && self.has_ended(true) {
+            self.jobs.pop_front();
+        }
+    }
+}
+
 impl WalThreads {
-    /// Starts the first thread. Each thread calls `on_done` after each job.
-    pub(super) fn start(on_done: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
-        let on_done: OnDone = Arc::new(on_done);
-        Ok(Self { threads: vec![WalThread::start(Arc::clone(&on_done))?], jobs: VecDeque::new(), on_done })
+    /// Each thread calls `on_done` after each job.
+    pub(super) fn new(on_done: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { threads: Vec::new(), jobs: VecDeque::new(), on_done: Arc::new(on_done) }
     }
 
     pub(super) fn submit(&mut self, operations: Vec<Operation>) {
         let idle = (0..self.threads.len()).find(|&thread| self.jobs.iter().all(|job| job.thread != thread));
         let thread = idle.unwrap_or_else(|| {
-            // If no further thread can be started, the job waits for the last one.
-            self.threads.extend(WalThread::start(Arc::clone(&self.on_done)));
+            self.threads.push(WalThread::new());
             self.threads.len() - 1
         });
-        self.jobs.push_back(Job { thread, submitted: Instant::now(), has_overlapped: self.is_busy(), done: None });
-        // If the thread is gone, `wait` reports it.
-        let _sent = self.threads[thread].jobs.as_ref().map(|jobs| jobs.send(operations));
+        self.jobs.push_back(Job { thread, submitted: host::now(), has_overlapped: self.is_busy(), done: None });
+        let (completed, on_done) = (self.threads[thread].completed.clone(), Arc::clone(&self.on_done));
+        self.threads[thread].pool.spawn(move || {
+            // The receiver is kept until it has the result.
+            let _sent = completed.send(perform(operations));
+            on_done();
+        });
     }
 
     /// Returns whether the result of a job has not been taken yet.
@@ -92,26 +91,20 @@ impl WalThreads {
 
     /// Returns for how long the oldest unfinished job has been running.
     pub(super) fn running_for(&self) -> Option<Duration> {
-        self.jobs.iter().find(|job| job.done.is_none()).map(|job| job.submitted.elapsed())
+        self.jobs.iter().find(|job| job.done.is_none()).map(|job| host::since(job.submitted))
     }
 
-    /// Waits up to `timeout` for the oldest job. Returns false if it is still running.
-    pub(super) fn wait(&mut self, timeout: Duration) -> bool {
-        if let Some(job) = self.jobs.front_mut().filter(|job| job.done.is_none()) {
-            job.done = Some(match self.threads[job.thread].results.recv_timeout(timeout) {
-                Ok(performed) => performed,
-                Err(RecvTimeoutError::Timeout) => return false,
-                Err(RecvTimeoutError::Disconnected) => {
-                    Performed { result: Err(io::Error::other("the WAL thread has exited")), sync_latencies: Vec::new() }
-                }
-            });
-        }
-        true
+    /// Returns whether the oldest job has ended, and waits for that if `wait` is set.
+    pub(super) fn has_ended(&mut self, wait: bool) -> bool {
+        let Some(job) = self.jobs.front_mut().filter(|job| job.done.is_none()) else { return true };
+        let results = &self.threads[job.thread].results;
+        job.done = if wait { wait_for_task(results) } else { results.try_recv().ok() };
+        job.done.is_some()
     }
 
     /// Returns the result of the oldest job if it has ended.
     pub(super) fn take_result(&mut self) -> Option<Ended> {
-        let job = self.wait(Duration::ZERO).then(|| self.jobs.pop_front())??;
+        let job = self.has_ended(false).then(|| self.jobs.pop_front())??;
         Some(Ended { performed: job.done?, has_overlapped: job.has_overlapped })
     }
 }
