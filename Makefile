@@ -9,6 +9,8 @@ PREVIOUS_RELEASE := 49a632c076219162e1b37c115bf505c4b886f4e7
 OLDER_RELEASES := d21e9285977d33a0c9c77be6c5a69be3bd9e615b 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
+SIMULATE_SECONDS ?= 300
+SEED ?= 1
 # How the engine is compiled (engine/Cargo.toml): `dev`, `checked` with assertions and overflow checks, or `release`, which is
 # for what is shipped or measured. LTO=thin and LTO=off are the earlier names of `release` and `dev`.
 PROFILE := dev
@@ -16,18 +18,20 @@ ifneq ($(LTO),)
 PROFILE := $(if $(filter thin,$(LTO)),release,dev)
 else ifneq ($(filter wheel bench performance,$(MAKECMDGOALS)),)
 PROFILE := release
-else ifneq ($(filter test-all faults oracle fuzz,$(MAKECMDGOALS)),)
+else ifneq ($(filter test-all faults oracle simulate fuzz,$(MAKECMDGOALS)),)
 PROFILE := checked
 endif
 $(if $(filter dev checked release,$(PROFILE)),,$(error PROFILE must be dev, checked or release, and is '$(PROFILE)'))
 PROFILE_FLAGS := --profile $(if $(filter checked,$(PROFILE)),dev --config '$(CURDIR)/engine/checked.toml',$(PROFILE))
+# What is shipped has no simulator.
+PROFILE_FLAGS += $(if $(filter release,$(PROFILE)),,--features simulator)
 SYSTEM := $(shell uname -s)
 BIN := $(VENV)/bin
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name '*.toml' \) -print) engine/Cargo.lock
 
-.PHONY: FORCE server up cluster wheel build stages test test-all test-docker test-pythons oracle faults fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE server up cluster wheel build stages test test-all test-docker test-pythons oracle faults simulate fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -154,6 +158,9 @@ oracle: check-steps-of-oracle check-test-prerequisites build tools wheel ## Chec
 
 faults: check-steps-of-faults check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
 	@CYCLES=$(CYCLES) exec $(BIN)/python .ci/run_steps.py .ci/faults.toml $(if $(FRESH),--fresh) $(STEPS)
+
+simulate: build ## Run whole clusters on a virtual clock, under faults. SIMULATE_SECONDS=300 is the time, and SEED=1 the first seed
+	@exec $(BIN)/python -m tests.simulator --seed $(SEED) --seconds $(SIMULATE_SECONDS) --jobs $$(nproc)
 
 fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node and the engine. FUZZ_SECONDS=300 is the time per target
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS)

@@ -17,7 +17,8 @@ def _uses(path: str, names: frozenset[str], *, modules: frozenset[str]) -> list[
     return [
         f"{ast.unparse(node)} (line {node.lineno})"
         for node in nodes(path)
-        if isinstance(node, ast.Attribute) and node.attr in names and ast.unparse(node.value).split(".")[0] in modules
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load) and node.attr in names
+        if ast.unparse(node.value).split(".")[0] in modules
     ]
 
 

@@ -16,6 +16,8 @@ mod offline;
 mod profile;
 mod rules;
 mod s2;
+#[cfg(feature = "simulator")]
+mod simulator;
 mod steps;
 mod streams;
 mod tls;

@@ -1,0 +1,101 @@
+"""Runs whole clusters on a virtual clock, under faults: python -m tests.simulator --seed 1 --count 100"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import itertools
+import multiprocessing
+import os
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from tests.kit.warm_starts import preload
+from tests.simulator.actions import ACTIONS, check_steps, format_usage
+from tests.simulator.plans import draw_script
+from tests.simulator.runs import Result, run_script
+from tests.simulator.scripts import Script, parse_script
+from tests.simulator.shrinking import shrink
+
+COMMAND = ".venv/bin/python -m tests.simulator"
+
+
+def parse_arguments() -> argparse.Namespace:
+    actions = "\n".join(f"  {format_usage(name)}" for name in ACTIONS)
+    parser = argparse.ArgumentParser(
+        COMMAND,
+        description=__doc__,
+        epilog=f"actions of a script:\n{actions}\n  check",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("scripts", nargs="*", type=read_script, metavar="SCRIPT", help="files to run in place of seeds")
+    parser.add_argument("--seed", type=count_from(0), default=1, help="the first seed")
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--count", type=count_from(1), default=1, help="the number of seeds")
+    length.add_argument("--seconds", type=count_from(1), help="start further seeds for this long")
+    parser.add_argument("--jobs", type=count_from(1), default=1, help="the number of runs at the same time")
+    parser.add_argument("--log", action="store_true", help="print the log of all nodes for each run")
+    parser.add_argument("--shrink", action="store_true", help="remove the steps that a failure does not need")
+    return parser.parse_args()
+
+
+def count_from(least: int):
+    def number(text: str) -> int:
+        if not text.isdecimal() or not least <= int(text) < 2**63:
+            raise argparse.ArgumentTypeError(f"'{text}' is not a whole number from {least} on")
+        return int(text)
+
+    return number
+
+
+def read_script(path: str) -> Script:
+    try:
+        check_steps(script := parse_script(Path(path).read_text(encoding="utf-8-sig")))
+    except (OSError, ValueError) as error:
+        raise argparse.ArgumentTypeError(f"{path}: {error}") from None
+    return script
+
+
+def run_all(scripts: Iterable[Script], *, jobs: int, until_s: float) -> Iterator[Result]:
+    """Yield the results in order."""
+    scripts = itertools.takewhile(lambda _: time.monotonic() < until_s, scripts)
+    if jobs == 1:
+        yield from map(run_script, scripts)
+        return
+    with multiprocessing.get_context("fork").Pool(jobs) as pool:
+        running = [pool.apply_async(run_script, (script,)) for script in itertools.islice(scripts, 2 * jobs)]
+        while running:
+            yield running.pop(0).get()
+            running += [pool.apply_async(run_script, (script,)) for script in itertools.islice(scripts, 1)]
+
+
+def report(result: Result, *, with_log: bool) -> None:
+    script, digest = result.script, hashlib.sha256(result.log.encode()).hexdigest()[:12]
+    if with_log:
+        print(result.log, end="")
+    outcome = "FAILED" if result.failures else "passed"
+    print(f"seed {script.seed}: {outcome} after {result.virtual_s:.0f} virtual seconds, log {digest}")
+    if result.failures:
+        source = f"--seed {script.seed}" if script == draw_script(script.seed) else "FILE"
+        advice = f"Repeat it with its log: {COMMAND} {source} --log\nShorten it: {COMMAND} {source} --shrink"
+        print(*result.failures, f"The script:\n{script}{advice}\n", sep="\n\n")
+
+
+def main() -> int:
+    if os.environ.get("PYTHONHASHSEED") != "0":  # It decides the order of sets.
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    arguments = parse_arguments()
+    preload()
+    seeds = itertools.islice(itertools.count(arguments.seed), None if arguments.seconds else arguments.count)
+    until_s, passed, failed = time.monotonic() + (arguments.seconds or float("inf")), 0, 0
+    for result in run_all(arguments.scripts or map(draw_script, seeds), jobs=arguments.jobs, until_s=until_s):
+        report(shrink(result) if result.failures and arguments.shrink else result, with_log=arguments.log)
+        passed, failed = passed + (not result.failures), failed + bool(result.failures)
+    print(f"{passed} passed, {failed} failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,152 @@
+"""The faults of a script. Each method is an action, and undoes its fault before it returns."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import trio
+
+from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from tests.faults.history.clients import Recorder
+from tests.faults.history.records import Fault, FaultKind
+from tests.kit.eventually import pace
+from tests.simulator.cluster import Cluster
+from tests.simulator.machines import MACHINES
+from tests.simulator.nodes import ROLE_NAMES, Node
+
+DISK_LATENCY_S = 200e-6
+POWER_CUT_WITHIN_S = 1.0
+
+
+class OverlapError(Exception):
+    """An action cannot run beside one that has not ended. The run goes on without it."""
+
+
+class Faults:
+    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
+        self._cluster, self._network, self._history = cluster, cluster.network, recorder.history
+        self._recorder = recorder
+        self._affected: set[str] = set()
+
+    # Processes
+
+    async def kill(self, node: Node, seconds: float) -> None:
+        with self._affect(f"the processes of {node.name}"):
+            node.kill()
+            await _last(seconds)
+            node.start()
+
+    async def kill_router(self, node: Node, seconds: float) -> None:
+        await self._kill_role(node, ROUTER_ROLE, seconds)
+
+    async def kill_jetstream(self, node: Node, seconds: float) -> None:
+        await self._kill_role(node, JETSTREAM_ROLE, seconds)
+
+    async def stop(self, node: Node, seconds: float) -> None:
+        with self._affect(f"the processes of {node.name}"):
+            await node.stop()
+            await _last(seconds)
+            node.start()
+
+    async def pause(self, node: Node, seconds: float) -> None:
+        await self._pause(node, ROLE_NAMES, FaultKind.PAUSE, seconds)
+
+    async def pause_router(self, node: Node, seconds: float) -> None:
+        await self._pause(node, (ROUTER_ROLE,), FaultKind.PAUSE_ROUTER, seconds)
+
+    async def pause_jetstream(self, node: Node, seconds: float) -> None:
+        await self._pause(node, (JETSTREAM_ROLE,), FaultKind.PAUSE_JETSTREAM, seconds)
+
+    async def _kill_role(self, node: Node, role: str, seconds: float) -> None:
+        with self._affect(f"the processes of {node.name}"):
+            node.kill_role(role)
+            await _last(seconds)
+            node.start_role(role)
+
+    async def _pause(self, node: Node, roles: tuple[str, ...], kind: FaultKind, seconds: float) -> None:
+        with self._affect(f"the processes of {node.name}"), self._record(kind, node):
+            processes = [node.roles[role].process for role in roles]
+            for process in processes:
+                process.pause()
+            await _last(seconds)
+            for process in processes:
+                process.resume()
+
+    # The network
+
+    async def isolate(self, node: Node, seconds: float) -> None:
+        with self._network.cut(*self._network.list_directions(node.interface)), self._record(FaultKind.CUT, node):
+            await _last(seconds)
+
+    async def cut(self, sender: Node, receiver: Node, seconds: float) -> None:
+        """Hold the bytes in one direction."""
+        with self._network.cut((sender.interface, receiver.interface)), self._record(FaultKind.CUT, sender):
+            await _last(seconds)
+
+    async def delay(self, node: Node, latency_s: float, seconds: float) -> None:
+        with self._affect(f"the latency of {node.name}"):
+            node.interface.added_latency_s = latency_s
+            await _last(seconds)
+            node.interface.added_latency_s = 0
+
+    # Disks and clocks
+
+    async def cut_power(self, node: Node, file_changes: int, seconds: float) -> None:
+        """Cut the power after so many further writes and fsyncs, or after a second."""
+        with self._affect(f"the processes of {node.name}"):
+            MACHINES.plan_power_cut(node.machine.number, file_changes)
+            with trio.move_on_after(POWER_CUT_WITHIN_S):
+                await node.has_lost_power.wait()
+            if not node.has_lost_power.is_set():
+                node.cut_power()
+            with self._network.cut(*self._network.list_directions(node.interface)):
+                await _last(seconds)
+            node.start()
+
+    async def wipe(self, node: Node, seconds: float) -> None:
+        """Kill a node and start it with an empty disk."""
+        with self._affect(f"the processes of {node.name}"):
+            node.cut_power()
+            shutil.rmtree(node.directory)
+            await _last(seconds)
+            node.start()
+
+    async def slow_disk(self, node: Node, latency_s: float, seconds: float) -> None:
+        with self._affect(f"the disk latency of {node.name}"):
+            MACHINES.set_disk_latency(node.machine.number, int(latency_s * 1e9))
+            await _last(seconds)
+            MACHINES.set_disk_latency(node.machine.number, int(DISK_LATENCY_S * 1e9))
+
+    async def fill_disk(self, node: Node, free_bytes: int, seconds: float) -> None:
+        with self._affect(f"the disk space of {node.name}"):
+            MACHINES.fill_disk(node.machine.number, free_bytes)
+            await _last(seconds)
+            MACHINES.fill_disk(node.machine.number, None)
+
+    async def step_clock(self, node: Node, offset_s: int, seconds: float) -> None:
+        """Only one clock is wrong at a time, because the nodes rely on the majority."""
+        kind = FaultKind.CLOCK_FORWARD if offset_s > 0 else FaultKind.CLOCK_BACK
+        with self._affect("a clock"), self._record(kind, node):
+            node.machine.set_clock_offset(offset_s * 10**9)
+            await _last(seconds)
+            node.machine.set_clock_offset(0)
+
+    @contextmanager
+    def _affect(self, part: str) -> Iterator[None]:
+        if part in self._affected:
+            raise OverlapError(f"another fault affects {part}")
+        self._affected.add(part)
+        yield
+        self._affected.remove(part)
+
+    @contextmanager
+    def _record(self, kind: FaultKind, node: Node) -> Iterator[None]:
+        self._history.faults.append(fault := Fault(kind, node.name, self._recorder.now()))
+        yield
+        fault.ended_at = self._recorder.now()
+
+
+async def _last(seconds: float) -> None:
+    await pace(seconds, why="the length of the fault")

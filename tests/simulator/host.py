@@ -1,0 +1,100 @@
+"""Replaces what the control plane takes from its machine: clocks, randomness, threads, the disk and TCP.
+
+The product calls these functions as attributes of their modules, and `tests/tidy/test_host_calls.py` keeps it so.
+Nothing restores them, because each run has a process of its own.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+import shutil
+import socket
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from types import SimpleNamespace
+from typing import Any, NoReturn
+
+import trio
+
+from services.jetstream_node import resources
+from services.shared.process.stall_detector import StallDetector
+from tests.simulator.machines import MACHINES
+from tests.simulator.network import Network
+from tests.simulator.processes import Scheduler
+
+EPOCH_NS = 1_893_456_000 * 10**9
+"""Every run begins on the first of January 2030."""
+
+
+def replace_clocks(scheduler: Scheduler) -> None:
+    def wall_ns() -> int:
+        return EPOCH_NS + scheduler.now_ns + scheduler.current.machine.clock_offset_ns
+
+    time.time_ns, time.time = wall_ns, lambda: wall_ns() / 1e9
+    time.monotonic_ns = time.perf_counter_ns = lambda: scheduler.now_ns
+    time.monotonic = lambda: scheduler.now_ns / 1e9
+    time.process_time_ns = lambda: 0
+    time.sleep = _forbid("time.sleep")
+
+
+def replace_randomness(seed: int) -> None:
+    random.seed(seed)
+    os.urandom = random._urandom = random.Random(f"urandom {seed}").randbytes
+    # This is how trio lets Hypothesis repeat the order of tasks.
+    trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
+    trio._core._run._r.seed(seed)
+
+
+def replace_threads() -> None:
+    async def run_sync(function: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
+        await trio.lowlevel.checkpoint()
+        return function(*arguments)
+
+    def submit(_pool: ThreadPoolExecutor, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
+        future = Future[Any]()
+        try:
+            future.set_result(function(*arguments))
+        except Exception as error:
+            future.set_exception(error)
+        return future
+
+    trio.to_thread.run_sync, ThreadPoolExecutor.submit = run_sync, submit
+    threading.Thread.start = _forbid("threading.Thread.start")
+    # The detector measures CPU time, on a thread of its own.
+    StallDetector.run = lambda self, long_ns: trio.sleep_forever()
+
+
+def replace_disk(scheduler: Scheduler) -> None:
+    """The control plane writes and fsyncs a file within one step, so no power cut can tear it."""
+
+    def measure(_path: object = None) -> SimpleNamespace:
+        total, free = MACHINES.measure_disk(scheduler.current.machine.number)
+        return SimpleNamespace(total=total, used=total - free, free=free)
+
+    def fsync(fd: int) -> None:
+        if not measure().free and not os.path.isdir(fd):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    os.fsync, shutil.disk_usage = fsync, measure
+    resources.read_mount = lambda fd: None
+
+
+def replace_tcp(network: Network) -> None:
+    accept_unix = socket.socket.accept
+
+    def accept(listener: socket.socket) -> tuple[socket.socket, tuple[str, int]]:
+        connection, name = accept_unix(listener)
+        return connection, network.find_dialer(name)
+
+    trio.open_tcp_stream, socket.socket.accept = network.connect, accept
+
+
+def _forbid(name: str) -> Callable[..., NoReturn]:
+    def fail(*_arguments: object) -> NoReturn:
+        raise RuntimeError(f"{name} has no place in a simulation")
+
+    return fail

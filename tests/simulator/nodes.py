@@ -1,0 +1,191 @@
+"""A simulated node: the real router and the real JetStream role, which this module starts in the supervisor's place."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from services.jetstream_node.main_loop import JetStreamService
+from services.jetstream_node.resources import open_resources
+from services.router.server import serve
+from services.router.startup import ENTROPY_BYTES, build_core
+from services.shared.config.options.node import Options
+from services.shared.process import control
+from services.shared.process.control import ChannelClosedError, ControlChannel, create_logger
+from services.shared.process.node_identity import make_identity
+from services.shared.process.role_plan import CLUSTER_LISTENER, JETSTREAM_ROLE, NATS_LISTENER, ROUTER_ROLE, RolePlan
+from services.shared.role_link.fd_passing import RENDEZVOUS, make_rendezvous
+from services.supervisor.node.roles import ROLES
+from tests.simulator.log import Log
+from tests.simulator.machines import MACHINES
+from tests.simulator.network import Network
+from tests.simulator.processes import Machine, Process, Scheduler
+
+CLIENT_PORT = 4222
+ROUTE_PORT = 6222
+MEMORY_BYTES = 4 << 30
+ROLE_NAMES = (ROUTER_ROLE, JETSTREAM_ROLE)
+_STOP_GRACE_NS = {role.name: role.stop_grace_ns for role in ROLES}
+
+
+class Surroundings(NamedTuple):
+    scheduler: Scheduler
+    network: Network
+    log: Log
+    nursery: trio.Nursery
+
+
+@dataclass
+class Role:
+    process: Process
+    channel: ControlChannel
+    lock_fd: int | None = None
+    has_finished: trio.Event = field(default_factory=trio.Event)
+    has_ended: trio.Event = field(default_factory=trio.Event)
+
+
+class Node:
+    """`host` and `client_port` are what the test kit's clients need of a server."""
+
+    client_port = CLIENT_PORT
+
+    def __init__(self, name: str, directory: Path, surroundings: Surroundings) -> None:
+        self.name, self.directory = name, directory
+        self._scheduler, self._network, self._log, self._nursery = surroundings
+        self.machine = Machine(str(directory))
+        self.interface = self._network.add_host(self.machine)
+        self.host = self.interface.ip
+        self.options: Options | None = None
+        self.roles: dict[str, Role] = {}
+        """The roles that are running."""
+        self.has_lost_power = trio.Event()
+        self._incarnations = Counter[str]()
+        self._is_stopping = False
+
+    # Starting
+
+    def start(self) -> None:
+        self._identity, self._started_ns = make_identity(server_name=self.name), time.time_ns()
+        self._rendezvous = dict(zip(ROLE_NAMES, make_rendezvous(), strict=True))
+        self._incarnations.clear()
+        self._is_stopping, self.has_lost_power = False, trio.Event()
+        self._network.bind(self.interface, CLIENT_PORT)
+        self._network.bind(self.interface, ROUTE_PORT).listen()
+        for name in ROLE_NAMES:
+            self.start_role(name)
+
+    def start_role(self, name: str) -> None:
+        ours, theirs = socket.socketpair()
+        ports = {NATS_LISTENER: CLIENT_PORT, CLUSTER_LISTENER: ROUTE_PORT}
+        sockets = {RENDEZVOUS: os.dup(self._rendezvous[name])}
+        if name == ROUTER_ROLE:
+            sockets |= {key: self.interface.listeners[port].dup().detach() for key, port in ports.items()}
+        plan = RolePlan(
+            role=name,
+            options=self.options,
+            identity=self._identity,
+            sockets=sockets,
+            ports=ports,
+            control=theirs.detach(),
+            node_pid=os.getpid(),
+            started_ns=self._started_ns,
+            incarnation=self._incarnations[name],
+        )
+        self._incarnations[name] += 1
+        self.roles[name] = role = Role(Process(self.machine), ControlChannel(ours.detach()))
+        self._scheduler.spawn(self._nursery, role.process, lambda: self._run_role(plan, role))
+        self._scheduler.spawn(self._nursery, self._scheduler.outside, lambda: self._read_records(name, role))
+
+    async def _run_role(self, plan: RolePlan, role: Role) -> None:
+        """Do what the role's `app.run` does before it starts trio."""
+        channel = ControlChannel(plan.control)
+        log = create_logger(plan, channel)
+        if plan.role == ROUTER_ROLE:
+            core = build_core(plan, log, entropy=os.urandom(ENTROPY_BYTES))
+            role.process.start_threads(self._nursery, on_power_loss=self.cut_power)
+            await serve(plan, channel, core)
+        else:
+            resources = open_resources(
+                plan.options,
+                log,
+                name=self.name,
+                seed=int.from_bytes(os.urandom(8)),
+                random_bytes=os.urandom,
+                host_memory_bytes=MEMORY_BYTES,
+                temp_dir="",
+            )
+            role.lock_fd = resources.lock_fd
+            role.process.start_threads(self._nursery, on_power_loss=self.cut_power)
+            await JetStreamService(plan, channel, resources).serve()
+        self._log.write(self.name, f"the {plan.role} has exited")
+        self.kill_role(plan.role)
+        if not self._is_stopping:
+            self.start_role(plan.role)
+
+    async def _read_records(self, name: str, role: Role) -> None:
+        actor = f"{self.name} {name.removesuffix('_node')}"
+        with suppress(ChannelClosedError):
+            while True:
+                await trio.lowlevel.wait_readable(role.channel.fd)
+                for record in role.channel.receive():
+                    match record:
+                        case control.LogLine(level=level, text=text):
+                            self._log.write(actor, f"[{level}] {text}")
+                        case control.Ready():
+                            self._log.write(actor, "is ready")
+                            if name == JETSTREAM_ROLE and ROUTER_ROLE in self.roles:
+                                self.roles[ROUTER_ROLE].channel.send(control.StreamsReady())
+                        case control.Finished():
+                            role.has_finished.set()
+                        case control.Failed(text=text):
+                            raise AssertionError(f"the {name} of {self.name} has failed: {text}")
+
+    # Ending
+
+    def kill_role(self, name: str, *, loses_output: bool = False) -> None:
+        role = self.roles.pop(name)
+        role.process.kill()
+        if role.lock_fd is not None:
+            os.close(role.lock_fd)
+        if name == ROUTER_ROLE:
+            self._network.close_connections(self.interface, loses_output=loses_output)
+        role.has_ended.set()
+
+    def kill(self, *, loses_output: bool = False) -> None:
+        for name in list(self.roles):
+            self.kill_role(name, loses_output=loses_output)
+        self._network.close_listeners(self.interface)
+
+    def cut_power(self) -> None:
+        self.kill(loses_output=True)
+        self._log.write(self.name, f"has lost power, and {MACHINES.cut_power(self.machine.number)} sectors")
+        self.has_lost_power.set()
+
+    async def stop(self) -> None:
+        """Stop the roles in the supervisor's order, and kill one that outlasts its grace period."""
+        self._is_stopping = True
+        await self._command(ROUTER_ROLE, control.PrepareStop(timeout_ns=10**9), 1, lambda role: role.has_finished)
+        for name in reversed(ROLE_NAMES):
+            grace_ns = _STOP_GRACE_NS[name]
+            await self._command(name, control.Stop(grace_ns=grace_ns), grace_ns / 1e9, lambda role: role.has_ended)
+            if name in self.roles:
+                self._log.write(self.name, f"the {name} has outlasted its grace period")
+                self.kill_role(name)
+        self.kill()
+
+    async def _command(
+        self, name: str, command: control.ToRole, timeout_s: float, get_event: Callable[[Role], trio.Event]
+    ) -> None:
+        if role := self.roles.get(name):
+            role.channel.send(command)
+            with trio.move_on_after(timeout_s):
+                await get_event(role).wait()

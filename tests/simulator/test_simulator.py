@@ -1,0 +1,63 @@
+"""Runs a sample of seeds and all kept scripts, and checks that the simulator repeats a run and notices a loss."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.kit.servers import REPOSITORY
+from tests.simulator.actions import ACTIONS, check_steps
+from tests.simulator.plans import draw_script
+from tests.simulator.scripts import CHECK, parse_script
+
+SCRIPTS = sorted(Path(__file__).with_name("scripts").glob("*.txt"))
+
+
+def simulate(*arguments, code=0):
+    command = [sys.executable, "-m", "tests.simulator", *map(str, arguments)]
+    result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
+    assert result.returncode == code, result.stdout + result.stderr
+    return result.stdout
+
+
+def test_kept_scripts_pass():
+    assert simulate(*SCRIPTS).endswith(f"\n{len(SCRIPTS)} passed, 0 failed\n")
+
+
+def test_seeds_pass_and_repeat_their_logs_in_another_process():
+    first = simulate("--count", 2, "--log")
+    assert first.endswith("\n2 passed, 0 failed\n")
+    assert simulate("--count", 2, "--log", "--jobs", 2) == first
+
+
+def test_loss_of_the_only_copy_is_reported_and_its_script_is_shortened(tmp_path):
+    (tmp_path / "script").write_text("seed 1 nodes 3\n0 step-down ORDERS n1\n0.1 wipe n3 0.1\n")
+    output = simulate(tmp_path / "script", "--shrink", code=1)
+    assert re.search(r"^SINGLE: \d+ acknowledged message\(s\) missing", output, re.MULTILINE)
+    assert "The script:\nseed 1 nodes 3\n0.100 wipe n3 0.1\nRepeat" in output
+
+
+def test_drawn_scripts_use_every_action_and_survive_printing():
+    scripts = [draw_script(seed) for seed in range(200)]
+    assert {step.action for script in scripts for step in script.steps} == {*ACTIONS, CHECK}
+    for script in scripts:
+        check_steps(script)
+        assert parse_script(str(script)) == script
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("", "a script begins with 'seed NUMBER nodes 3'"),
+        ("seed 1 nodes 3\nkill n1 1", "a step begins with a delay"),
+        ("seed 1 nodes 3\n0 melt n1", "unknown action"),
+        ("seed 1 nodes 3\n0 kill n4 1", "does not fit 'kill NODE SECONDS'"),
+        ("seed 1 nodes 3\n0 kill n1 -1", "does not fit 'kill NODE SECONDS'"),
+        ("seed 1 nodes 3\n0 purge ORDERS", "does not fit 'purge STREAM VIA'"),
+    ],
+)
+def test_malformed_script_is_rejected(text, error):
+    with pytest.raises(ValueError, match=error):
+        check_steps(parse_script(text))

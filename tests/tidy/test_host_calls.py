@@ -1,0 +1,76 @@
+"""Check that the router and the JetStream role reach their machine only where the simulator can replace it (ADR-0069)."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import pytest
+
+from tests.tidy.repository import forbid, paths, text, without_rust_tests
+
+RUST_BYPASS: Final = re.compile(
+    r"\b(?:Instant|SystemTime)::now\b|\.elapsed\(\)|\bclock_gettime\b|\bgetrandom\(|\bthread::(?:spawn|Builder|scope)\b"
+    r"|(?:\.|File::)(?:write_at|write_all_at|set_len|sync_all|sync_data)\b|\.recv(?:_timeout)?\("
+)
+RUST_EXCEPTIONS: Final = (
+    "engine/driver/src/host.rs",
+    # These ask the host for a simulator before they use a real thread.
+    "engine/driver/src/forwarder.rs",
+    "engine/jetstream/src/storage/task_pool.rs",
+    # This changes the length of a vector.
+    "engine/driver/src/sys.rs",
+    # A simulated node has no I/O threads and no stall detector.
+    "engine/driver/src/net/io_pool.rs",
+    "engine/driver/src/steps/",
+)
+PYTHON_BYPASS: Final = re.compile(
+    r"^\s*from (?:time|random|secrets|uuid|trio\.to_thread) import|^\s*from os import .*(?:urandom|fsync)"
+    r"|^\s*import uuid|\btime\.(?:perf_counter|process_time|thread_time\w*|clock_gettime\w*)\b"
+    r"|\b(?:datetime\.(?:now|utcnow)|date\.today|os\.(?:getrandom|fdatasync)|threading\.Thread)\b|Random\(\)",
+    re.MULTILINE,
+)
+PYTHON_EXCEPTIONS: Final = (
+    # The simulator replaces these.
+    "services/shared/process/stall_detector.py",
+    "services/shared/process/wall_clock.py",
+    # Neither role uses these in a simulation.
+    "services/shared/client/",
+    "services/shared/process/node_usage.py",
+    "services/shared/profiling/",
+    "services/shared/telemetry/",
+)
+
+
+def _find_bypasses(pattern: re.Pattern[str], sources: dict[str, str], advice: str) -> dict[str, str]:
+    return {
+        path: f"uses {found[0].strip()}; {advice}" for path, code in sources.items() if (found := pattern.search(code))
+    }
+
+
+def test_engine_uses_the_host_module() -> None:
+    files = paths("engine/driver/src", "engine/jetstream/src", suffix=".rs")
+    checked = [path for path in files if not path.startswith(RUST_EXCEPTIONS) and "/tests" not in path]
+    sources = {path: without_rust_tests(text(path)) for path in checked}
+    forbid(_find_bypasses(RUST_BYPASS, sources, "use natsfleet_driver::host, or a TaskPool"))
+
+
+def test_roles_use_only_replaced_functions() -> None:
+    files = paths("services/router", "services/jetstream_node", "services/shared", suffix=".py")
+    sources = {path: text(path) for path in files if not path.startswith(PYTHON_EXCEPTIONS)}
+    forbid(_find_bypasses(PYTHON_BYPASS, sources, "call a function of tests/simulator/host.py through its module"))
+
+
+@pytest.mark.parametrize(
+    ("pattern", "code", "is_found"),
+    [
+        (RUST_BYPASS, "start.elapsed()", True),
+        (RUST_BYPASS, "files.iter().try_for_each(File::sync_data)", True),
+        (RUST_BYPASS, "host::since(start)", False),
+        (PYTHON_BYPASS, "from time import monotonic", True),
+        (PYTHON_BYPASS, "random.SystemRandom().random()", True),
+        (PYTHON_BYPASS, "time.perf_counter_ns()", False),
+    ],
+)
+def test_rules_find_bypasses(pattern: re.Pattern[str], code: str, is_found: bool) -> None:
+    assert bool(pattern.search(code)) == is_found
