@@ -9,7 +9,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// The start of 2025. No release is older, so a clock before this time has not been set.
 pub(crate) const EARLIEST_NS: i64 = 1_735_689_600 * SECOND_NS;
 /// Clocks that differ by no more than this agree.
-const TOLERANCE_NS: i64 = 2 * SECOND_NS;
+pub(super) const TOLERANCE_NS: i64 = 2 * SECOND_NS;
 /// How long a node doubts a step of its clock that no majority confirms.
 pub(crate) const POSTPONEMENT_NS: i64 = 15 * 60 * SECOND_NS;
 /// Before format 12, idle streams wait this long for the clocks of the peers. Earlier releases never send theirs.

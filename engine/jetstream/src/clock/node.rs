@@ -5,7 +5,7 @@ use std::mem::discriminant;
 use natsfleet_streams::stream::WallClock;
 
 use super::agreement::{Agreement, Concern, Evidence, EARLIEST_NS};
-use super::peers::PeerClocks;
+use super::peers::{disagree, PeerClocks};
 use super::Clock;
 
 /// While the worker runs, it decides this often. It never wakes up for that.
@@ -102,7 +102,12 @@ impl NodeClock {
 
     /// Chooses the time, and returns a line for the log if the verdict on the system clock has changed.
     pub(crate) fn decide(&mut self, members: usize, can_postpone: bool) -> Option<String> {
-        self.offsets = Some(Offsets::measure(self.clock)).filter(|offsets| offsets.error_ns <= PRECISION_NS)?;
+        let offsets = Some(Offsets::measure(self.clock)).filter(|offsets| offsets.error_ns <= PRECISION_NS)?;
+        let offset_ns = offsets.system_ns - offsets.boot_ns;
+        if disagree(self.offsets.system_ns - self.offsets.boot_ns, offset_ns) {
+            self.peers.expire_readings_near(offset_ns);
+        }
+        self.offsets = offsets;
         self.decision_due_ns = self.elapsed_ns + DECISION_INTERVAL_NS;
         let (system_ns, peers) = (self.offsets.system_ns + self.elapsed_ns, self.peers.readings(self.boot_ns()));
         let evidence = Evidence { uptime_ns: self.uptime_ns(), system_ns, peers, members, can_postpone };

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use super::agreement::TOLERANCE_NS;
+
 const HEADER_START: &str = "NATS/1.0\r\nNatsfleet-Clock: ";
 const HEADER_END: &str = "\r\n\r\n";
 const INTERVAL_NS: i64 = 500_000_000;
@@ -23,7 +25,7 @@ struct Peer {
     /// The peer's boot time minus this node's.
     boot_offset_ns: Option<i64>,
     /// The peer's system time minus this node's boot time.
-    system_offset_ns: i64,
+    system_offset_ns: Option<i64>,
     valid_until_ns: i64,
 }
 
@@ -62,20 +64,39 @@ impl PeerClocks {
         peer.boot_offset_ns = Some(sent_ns.saturating_sub(boot_ns));
         // The rates of the two clocks differ a little, so a short round trip can appear to be negative.
         let is_recent = echo_ns > 0 && boot_ns.abs_diff(echo_ns) <= ROUND_TRIP_NS_MAX as u64;
-        if is_recent {
-            (peer.system_offset_ns, peer.valid_until_ns) = (system_ns - boot_ns, boot_ns + VALID_NS);
-        }
         if is_new || !is_recent {
             peer.due_ns = boot_ns;
         }
+        if is_recent {
+            let offset_ns = system_ns - boot_ns;
+            if peer.system_offset_ns.replace(offset_ns).is_some_and(|earlier_ns| disagree(earlier_ns, offset_ns)) {
+                self.expire_readings_near(offset_ns);
+            }
+            self.by_node.entry(node).or_default().valid_until_ns = boot_ns + VALID_NS;
+        }
         is_new
+    }
+
+    /// Call this when any clock steps to `offset_ns`. A reading that agrees with it may be of a clock that has since been
+    /// corrected or has stopped, and the two would look like a majority although they were never wrong together.
+    pub(super) fn expire_readings_near(&mut self, offset_ns: i64) {
+        for peer in self.by_node.values_mut() {
+            if peer.system_offset_ns.is_some_and(|read_ns| !disagree(read_ns, offset_ns)) {
+                peer.valid_until_ns = 0;
+            }
+        }
     }
 
     /// Returns the system time of each peer that was heard recently.
     pub(super) fn readings(&self, boot_ns: i64) -> Vec<i64> {
         let valid = self.by_node.values().filter(|peer| boot_ns < peer.valid_until_ns);
-        valid.map(|peer| peer.system_offset_ns.saturating_add(boot_ns)).collect()
+        valid.filter_map(|peer| Some(peer.system_offset_ns?.saturating_add(boot_ns))).collect()
     }
+}
+
+/// Compares two offsets of a system clock from this node's boot time.
+pub(super) fn disagree(one_ns: i64, other_ns: i64) -> bool {
+    one_ns.abs_diff(other_ns) > TOLERANCE_NS as u64
 }
 
 fn parse(header: &[u8]) -> Option<(u32, [i64; 3])> {
