@@ -106,12 +106,13 @@ class Faults:
             node.start()
 
     async def wipe(self, node: Node, seconds: float) -> None:
-        """Kill a node and start it with an empty disk."""
-        with self._affect(f"the processes of {node.name}"):
+        """Kill a node and start it with an empty disk, which must have room for a new store."""
+        with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
             node.cut_power()
             shutil.rmtree(node.directory)
             await _last(seconds)
             node.start()
+            await pace(0.01, why="the role creates its store")
 
     async def slow_disk(self, node: Node, latency_s: float, seconds: float) -> None:
         with self._affect(f"the disk latency of {node.name}"):
@@ -138,8 +139,10 @@ class Faults:
         if part in self._affected:
             raise OverlapError(f"another fault affects {part}")
         self._affected.add(part)
-        yield
-        self._affected.remove(part)
+        try:
+            yield
+        finally:
+            self._affected.remove(part)
 
     @contextmanager
     def _record(self, kind: FaultKind, node: Node) -> Iterator[None]:
