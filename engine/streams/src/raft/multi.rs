@@ -252,8 +252,10 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     /// Removes a group from this node. The stream's files may be deleted only once `has_unsynced_removals` is false.
+    /// Its ReadIndex requests fail.
     pub fn remove(&mut self, group: GroupId) {
         if let Some(mut replica) = self.replicas.remove(&group) {
+            self.failed_reads.extend(replica.list_pending_reads());
             replica.log.reset(0, 0);
             replica.log.drain_released().for_each(|segment| self.wal.release(segment));
             self.removed.push((group, replica.serial.wrapping_add(1)));

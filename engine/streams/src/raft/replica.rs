@@ -381,7 +381,12 @@ impl Replica {
         let followers =
             leader_state.followers.iter().filter(|progress| matches!(progress.state, ProgressState::Snapshot(_)));
         ctx.abort_snapshots(group, followers.map(|progress| progress.peer).collect());
-        ctx.failed_reads.extend(leader_state.reads.iter().map(|read| (group, read.read_id)));
+        ctx.failed_reads.extend(self.list_pending_reads());
+    }
+
+    /// Returns the group and the ID of each ReadIndex request that no quorum has confirmed yet.
+    pub(super) fn list_pending_reads(&self) -> impl Iterator<Item = (GroupId, u64)> + '_ {
+        self.leader_state().into_iter().flat_map(|state| &state.reads).map(|read| (self.group, read.read_id))
     }
 
     /// Becomes a follower in `term`, of `leader` if known.

@@ -115,6 +115,18 @@ fn single_replica_commits_immediately() {
 }
 
 #[test]
+fn removal_of_a_group_fails_its_read_index_requests() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let leader = cluster.leader(7);
+    cluster.nodes[leader].read_index(7, 1, cluster.now_ns).unwrap();
+    cluster.nodes[leader].remove(7);
+    cluster.run(10);
+    assert_eq!(cluster.outputs[leader].reads, [(7, 1, None)]);
+}
+
+#[test]
 fn stalled_disks_delay_commits_but_cause_no_election() {
     let mut cluster = Cluster::new(3);
     cluster.create(7);
