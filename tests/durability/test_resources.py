@@ -78,3 +78,14 @@ async def test_many_streams_work_with_few_descriptors(fleet):
     async with cluster.client() as js:
         await request_all(js, [(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}) for name in names])
     assert "[ERR]" not in fleet["n1"].log_text()
+
+
+async def test_node_that_cannot_start_background_threads_says_so_and_stores_messages(fleet):
+    # No stack of this size can be mapped. The forwarding thread and the stream worker set a size of their own.
+    options = {"n1": {"more_environment": {"RUST_MIN_STACK": str(1 << 60)}}}
+    cluster = JetStreamCluster(fleet, 1, options=options).start(more="fleet { engine_threads: 1 }")
+    async with cluster.client() as js:
+        await js.create_stream("S")
+        for seq in range(1, 11):
+            assert (await js.publish("S.a", bytes(500_000)))["seq"] == seq
+    await cluster.wait_for_log("n1", "cannot start, so streams wait for its work")

@@ -159,6 +159,23 @@ pub fn before_blocking(mut is_done: impl FnMut() -> bool) {
     }
 }
 
+/// Call this in a loop that polls for the work of a thread pool. A simulator then runs all queued tasks.
+pub fn before_polling_again() {
+    before_blocking(|| false);
+}
+
+/// Returns the size of the file system that holds `file`, or `None` if it reports none.
+pub fn disk_size(file: &File) -> Option<DiskSize> {
+    if let Some(simulator) = simulator() {
+        return Some(simulator.disk_size());
+    }
+    let stat = rustix::fs::fstatvfs(file).ok()?;
+    (stat.f_blocks > 0).then(|| DiskSize {
+        total: stat.f_blocks.saturating_mul(stat.f_frsize),
+        free: stat.f_bavail.saturating_mul(stat.f_frsize),
+    })
+}
+
 /// Tells a simulator of a change that the caller is about to make.
 #[inline]
 pub fn before_change(file: &File, change: FileChange) -> io::Result<()> {

@@ -47,7 +47,7 @@ impl Streams {
         let (api_counts, led_usage, stall_gauge) = (worker.api_counts(), worker.led_usage(), worker.stall_gauge());
         let attached = Arc::clone(&exchange);
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
-        worker.start_wal_thread();
+        worker.enable_background_writes();
         let thread = match host::simulator() {
             Some(simulator) => Thread::Simulated(simulator.start_thread(SharedThread::StreamWorker, Box::new(worker))),
             None => Thread::spawn("nf-streams", SharedThread::StreamWorker, move || worker.run())?,

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use natsfleet_driver::host::DiskSize;
+
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::StreamEvent;
 use crate::maintenance::checkpoints::Checkpoints;
 use crate::replicas::table::Replicas;
 use crate::replication::catch_up::limit_retention;
-use crate::storage::reserve::{DiskSize, DISK_FULL};
+use crate::storage::reserve::{reserve_bytes, DISK_FULL};
 use crate::storage::wal::{Raft, WalSize};
 
 const MIB: u64 = 1 << 20;
@@ -122,7 +124,7 @@ impl DiskSpace {
         raft.resize_wal(wal_size.segment_bytes, wal_size.segments_kept);
 
         let Some(reserve) = &mut raft.files().reserve else { return };
-        let unreserved = disk.reserve_bytes().saturating_sub(reserve.bytes());
+        let unreserved = reserve_bytes(disk).saturating_sub(reserve.bytes());
         // Headroom for the next segment, checkpoints and messages still in memory.
         let margin = wal_size.segment_bytes + (disk.total / 16).min(64 * MIB);
         self.credit = disk.free.saturating_sub(margin + unreserved + self.admitted);
@@ -130,7 +132,7 @@ impl DiskSpace {
         // Hysteresis: the disk counts as full until a few messages of the default maximum size fit.
         let is_full = self.credit <= if self.is_full { 4 * MIB } else { needed };
         if !is_full {
-            reserve.fill(disk.reserve_bytes());
+            reserve.fill(reserve_bytes(disk));
         }
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
             raft.set_full(is_full);

@@ -18,7 +18,7 @@ use crate::replicas::table::Replicas;
 use crate::storage::background::{drop_later, Pending};
 use crate::storage::block_files::BlockFiles;
 use crate::storage::directories::StreamDirs;
-use crate::storage::reserve::{DiskSize, DISK_FULL};
+use crate::storage::reserve::{has_space_for_snapshot, DISK_FULL};
 use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
 
@@ -275,7 +275,7 @@ impl SnapshotTransfers {
     ) -> Result<(), String> {
         // Raft has given up the transfer of a chunk that is still being stored.
         self.storing.remove(&group).into_iter().for_each(drop_later);
-        if !raft.files().disk().is_none_or(DiskSize::has_space_for_snapshot) {
+        if !raft.files().disk().is_none_or(has_space_for_snapshot) {
             return Err(DISK_FULL.into());
         }
         let SnapshotChunk { index, number, last, data } = chunk;

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use natsfleet_driver::host::{self, FileChange, HostFile};
+use natsfleet_driver::host::{self, DiskSize, FileChange, HostFile};
 
 use super::failures::Failures;
 use super::file_system::{has_holes, overwrite_in_place};
@@ -19,24 +19,15 @@ const SLACK_BYTES: u64 = 384 << 10;
 /// The reserve is allocated and released in pieces of this size, because btrfs frees an allocation only as a whole.
 const PIECE_BYTES: u64 = 128 << 10;
 
-/// Total file system size and the space available to this user.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct DiskSize {
-    pub total: u64,
-    pub free: u64,
+/// Returns the target size of the reserve on a disk.
+pub(crate) fn reserve_bytes(disk: DiskSize) -> u64 {
+    (disk.total / 16).min(8 << 20)
 }
 
-impl DiskSize {
-    /// Returns the target size of the reserve on this disk.
-    pub(crate) fn reserve_bytes(self) -> u64 {
-        (self.total / 16).min(8 << 20)
-    }
-
-    /// Returns true if a snapshot chunk may be written. Snapshots may fill more of the disk than publishes, since they
-    /// replace older files.
-    pub(crate) fn has_space_for_snapshot(self) -> bool {
-        self.free > self.reserve_bytes() / 4
-    }
+/// Returns true if a snapshot chunk may be written. Snapshots may fill more of the disk than publishes, since they
+/// replace older files.
+pub(crate) fn has_space_for_snapshot(disk: DiskSize) -> bool {
+    disk.free > reserve_bytes(disk) / 4
 }
 
 /// Preallocates a range of the file, so that later writes do not run out of space.
@@ -76,14 +67,7 @@ impl Reserve {
 
     /// Returns the file system's size, or `None` if it reports none.
     pub(crate) fn disk(&self) -> Option<DiskSize> {
-        if let Some(host::DiskSize { total, free }) = host::simulator().map(host::Simulator::disk_size) {
-            return Some(DiskSize { total, free });
-        }
-        let stat = rustix::fs::fstatvfs(&self.directory).ok()?;
-        (stat.f_blocks > 0).then(|| DiskSize {
-            total: stat.f_blocks.saturating_mul(stat.f_frsize),
-            free: stat.f_bavail.saturating_mul(stat.f_frsize),
-        })
+        host::disk_size(&self.directory)
     }
 
     pub(crate) fn bytes(&self) -> u64 {

@@ -28,6 +28,14 @@ pub(crate) fn disk_waits() -> DiskWaitTotals {
     *lock(&DISK_WAITS)
 }
 
+/// The warnings about pools that had no thread for a task.
+static START_FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Returns the messages for the log. Each pool reports once.
+pub(crate) fn take_start_failures() -> Vec<String> {
+    std::mem::take(&mut lock(&START_FAILURES))
+}
+
 /// Measures the time until a task starts.
 fn count_wait(task: Task) -> Task {
     let queued = host::now();
@@ -57,6 +65,7 @@ struct Queue {
     threads: usize,
     idle: usize,
     is_closed: bool,
+    has_reported_failure: bool,
 }
 
 #[derive(Default)]
@@ -117,7 +126,14 @@ impl TaskPool {
                 lower_thread_priority(nice);
                 shared.serve();
             });
-            queue.threads += usize::from(started.is_ok());
+            match started {
+                Ok(_) => queue.threads += 1,
+                Err(error) if queue.threads == 0 && !std::mem::replace(&mut queue.has_reported_failure, true) => {
+                    let warning = format!("the thread {self:?} cannot start, so streams wait for its work: {error}");
+                    lock(&START_FAILURES).push(warning);
+                }
+                Err(_) => {}
+            }
         }
         if queue.threads == 0 {
             drop(queue);

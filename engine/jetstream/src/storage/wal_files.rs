@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use natsfleet_driver::host::{self, HostFile};
+use natsfleet_driver::host::{self, DiskSize, HostFile};
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::{FileError, Part, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 
@@ -42,7 +42,7 @@ use super::failures::{remove_if_present, Failures};
 use super::file_system::{create_directory, overwrite_in_place};
 use super::latency::LatencyReport;
 use super::manifest::SharedManifest;
-use super::reserve::{DiskSize, Reserve};
+use super::reserve::Reserve;
 use super::task_pool::TaskPool;
 use natsfleet_driver::sys::lock;
 
@@ -180,7 +180,7 @@ impl WalDir {
     }
 
     /// Lets writes run on another thread, which calls `on_done` after each.
-    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + Sync + 'static) {
+    pub(crate) fn enable_threads(&mut self, on_done: impl Fn() + Send + Sync + 'static) {
         self.thread = Some(WalThreads::new(on_done));
     }
 
@@ -591,7 +591,7 @@ mod tests {
     fn segment_that_another_thread_creates_is_usable_or_reports_its_failure() {
         let directory = temp_dir("ahead");
         let mut files = WalDir::open(&directory, Keys::default()).unwrap();
-        files.start_thread(|| {});
+        files.enable_threads(|| {});
         files.start_create(1, 1 << 16);
         while files.is_creating() {
             std::thread::yield_now();
@@ -611,7 +611,7 @@ mod tests {
         let settings = RaftConfig { segment_bytes: 300_001, segments_kept: 100, ..RaftConfig::new(1, 7) };
         let mut files = WalDir::open(&directory, Keys::default()).unwrap();
         files.writes_through = true;
-        files.start_thread(|| {});
+        files.enable_threads(|| {});
         let (mut raft, _) = MultiRaft::open(files, settings.clone(), 1).unwrap();
         raft.create(5, &[raft.peer_id()], 1);
         let entries: Vec<Vec<u8>> = (1..30).map(|at| vec![at; [70_001, 3, 400_000][usize::from(at) % 3]]).collect();
@@ -648,7 +648,7 @@ mod tests {
     /// Removes five segments while the thread for removals is held up, until the returned sender is dropped.
     fn remove_segments_slowly(directory: &Path) -> (WalDir, std::sync::mpsc::Sender<()>) {
         let mut files = WalDir::open(directory, Keys::default()).unwrap();
-        files.start_thread(|| {});
+        files.enable_threads(|| {});
         (1..=6).for_each(|segment| files.create(segment, 8192).unwrap());
         let (release, held) = std::sync::mpsc::channel();
         files.run_removal(move || _ = held.recv());

@@ -29,9 +29,9 @@ const PLAN_LIMITS: PlanLimits = PlanLimits { file_bytes_min: 2 << 20, message_by
 
 impl StreamWorker {
     /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
-    pub(crate) fn start_wal_thread(&mut self) {
+    pub(crate) fn enable_background_writes(&mut self) {
         let exchange = Arc::clone(&self.exchange);
-        self.raft.files().start_thread(move || exchange.wake_worker());
+        self.raft.files().enable_threads(move || exchange.wake_worker());
     }
 
     /// Like `commit`, but returns only when no write is in flight and no stream is busy or paused.
@@ -42,7 +42,7 @@ impl StreamWorker {
         while is_unfinished(self) && self.state != super::State::Halted {
             self.raft.files().has_write_ended(true);
             // A busy stream waits for a read on another thread.
-            host::before_blocking(|| false);
+            host::before_polling_again();
             self.commit();
         }
     }

@@ -16,6 +16,7 @@ use crate::storage::checkpoint_files::Finding;
 use crate::storage::directories::StreamDirs;
 use crate::storage::encryption::FileId;
 use crate::storage::manifest::SharedManifest;
+use crate::storage::task_pool::take_start_failures;
 use crate::storage::wal::Raft;
 use natsfleet_driver::sys::lock;
 
@@ -114,10 +115,10 @@ impl FileChecks {
         self.log_failures();
     }
 
-    /// Logs the removals and renames that have failed since the last call.
+    /// Logs the removals, renames and starts of threads that have failed since the last call.
     fn log_failures(&self) {
         let failures = lock(&self.manifest).failures();
-        failures.take().into_iter().for_each(|text| self.events.warn(text));
+        failures.take().into_iter().chain(take_start_failures()).for_each(|text| self.events.warn(text));
     }
 
     /// Checks the next streams and the manifest.
