@@ -1,4 +1,4 @@
-"""J17: seeded cluster simulations of Raft, the WAL and streams (Rust) and of the meta layer (Python).
+"""J17: seeded cluster simulations of Raft, the WAL and streams. `tests/simulator` runs whole nodes.
 
 A few fixed seeds run by default; `FAULT_CYCLES=N` runs N random ones. A failure prints the command that reproduces it.
 """
@@ -11,11 +11,9 @@ import subprocess
 
 from tests.faults.lengths import cycles
 from tests.kit.servers import REPOSITORY
-from tests.property.meta.seeds import run_seeds
 
 PROGRAM = "natsfleet-sim-raft"
 MIN_RAFT_RUNS = 20
-MIN_META_RUNS = 3
 
 
 def first_seed() -> int:
@@ -32,8 +30,3 @@ def test_j17_raft_wal_and_stream_invariants_hold() -> None:
     command = [program, "--seed", str(first_seed()), "--runs", str(cycles(MIN_RAFT_RUNS))]
     result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr + result.stdout
-
-
-def test_j17_nodes_agree_on_meta_state() -> None:
-    first = first_seed()
-    run_seeds(range(first, first + cycles(MIN_META_RUNS)))

@@ -12,6 +12,7 @@ from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.servers import ServerKind, running_server
 from tests.kit.slow_disks import HUNG_MS, SlowDisk
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 SLOW_MS = 25
 """After one such fsync, the stream worker leaves all of them to another thread."""
@@ -139,10 +140,13 @@ async def test_invalid_and_forbidden_choices_are_refused(tmp_path):
 
 
 @pytest.mark.parametrize("by_default", [False, True])
-async def test_local_read_asks_no_other_replica(by_default, tmp_path):
+@simulated
+async def test_local_read_asks_no_other_replica(
+    by_default,
+):
     choices = {"LOCAL": {"natsfleet.reads": "local"}, "PLAIN": {}, "STRICT": {"natsfleet.reads": "linearizable"}}
     more = f"fleet {{ local_reads: {json.dumps(by_default)} }}"
-    async with jetstream_cluster(tmp_path, more=more) as cluster, cluster.client("n1") as js:
+    async with simulated_cluster(more=more) as cluster, cluster.client("n1") as js:
         for name, metadata in choices.items():
             await js.create_stream_when_ready(name, num_replicas=3, allow_direct=True, metadata=metadata)
             await cluster.transfer_leadership(name, to="n1", via="n1")

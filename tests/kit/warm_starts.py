@@ -12,6 +12,7 @@ EOF, all remaining children are killed.
 from __future__ import annotations
 
 import ctypes
+import functools
 import gc
 import json
 import math
@@ -126,7 +127,8 @@ def warm_starts() -> ForkServer:
     return ForkServer()
 
 
-def preload() -> None:
+@functools.cache
+def import_roles() -> None:
     """Import every module that a node may use."""
     for name in PRELOADED_PACKAGES:
         package = import_module(name)
@@ -135,6 +137,11 @@ def preload() -> None:
                 import_module(module.name)
     for name in LAZY_IMPORTS:
         import_module(name)
+
+
+def preload() -> None:
+    """Prepare this process for forks."""
+    import_roles()
     gc.collect()
     gc.freeze()
 

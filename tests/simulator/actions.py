@@ -6,15 +6,19 @@ import inspect
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tests.faults.history.records import Stream
-from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
+from tests.simulator.backups import Backups
 from tests.simulator.changes import Changes
+from tests.simulator.cluster import LEADER_OF, META_NAME
 from tests.simulator.faults import Faults
-from tests.simulator.ledger import LEDGER, MIRROR
+from tests.simulator.ledger import Ledger
+from tests.simulator.marks import is_action
+from tests.simulator.placement import Placement
 from tests.simulator.scripts import CHECK, Script, Step
+from tests.simulator.streams import SUITABLE
+from tests.simulator.tenant import Tenant
 
-ALL_STREAMS: dict[str, Stream] = {stream.name: stream for stream in (*STREAMS, LEDGER, MIRROR)}
+DURATION_MAX_S = 3600
 
 
 class Action(NamedTuple):
@@ -25,9 +29,9 @@ class Action(NamedTuple):
 
 ACTIONS = {
     name.replace("_", "-"): Action(owner, method, list(inspect.signature(method).parameters.values())[1:])
-    for owner in (Faults, Changes)
+    for owner in (Faults, Changes, Placement, Ledger, Backups, Tenant)
     for name, method in vars(owner).items()
-    if not name.startswith("_")
+    if is_action(method)
 }
 
 
@@ -35,27 +39,55 @@ def format_usage(name: str) -> str:
     return " ".join([name, *(parameter.name.upper() for parameter in ACTIONS[name].parameters)])
 
 
-def convert_arguments(step: Step, nodes: dict[str, Any]) -> list[Any]:
-    """Return the arguments for the step's method. Raise ValueError if they do not fit."""
+def list_names(parameter: inspect.Parameter, script: Script) -> list[str] | None:
+    """Return the nodes or streams of a script that suit a parameter, or None if it takes a number."""
+    if parameter.annotation == "Node":
+        groups = [META_NAME, *(stream.name for stream in script.streams)]
+        return [*node_names(script.nodes), *(LEADER_OF + name for name in groups)]
+    if parameter.annotation in SUITABLE:
+        return [stream.name for stream in script.streams if stream in SUITABLE[parameter.annotation]]
+    return None
+
+
+def convert_arguments(step: Step, script: Script, find: Callable[[str], object]) -> list[Any]:
+    """Return the arguments for the step's method, and raise ValueError if they do not fit. `find` resolves a name."""
     if step.action not in ACTIONS:
         raise ValueError(f"'{step}' has an unknown action; the actions are {', '.join([*ACTIONS, CHECK])}")
-    converters = {"Node": nodes.__getitem__, "Stream": ALL_STREAMS.__getitem__, "int": int, "float": _to_seconds}
-    try:
-        pairs = zip(ACTIONS[step.action].parameters, step.arguments, strict=True)
-        return [converters[parameter.annotation](text) for parameter, text in pairs]
-    except (KeyError, ValueError):
-        names = f"the nodes are {', '.join(nodes)}, and the streams {', '.join(ALL_STREAMS)}"
-        raise ValueError(f"'{step}' does not fit '{format_usage(step.action)}'; {names}") from None
+    parameters, arguments = ACTIONS[step.action].parameters, []
+    misfit = f"'{step}' does not fit '{format_usage(step.action)}'"
+    if len(parameters) != len(step.arguments):
+        raise ValueError(misfit)
+    for parameter, text in zip(parameters, step.arguments, strict=True):
+        if (names := list_names(parameter, script)) is None:
+            try:
+                arguments.append(_NUMBERS[parameter.annotation](text))
+            except ValueError:
+                raise ValueError(f"{misfit}: {parameter.name.upper()} cannot be '{text}'") from None
+        elif text in names:
+            arguments.append(find(text))
+        else:
+            choices = f"one of {', '.join(names)}" if names else "a kind of stream that the script lacks"
+            raise ValueError(f"{misfit}: {parameter.name.upper()} is {choices}")
+    return arguments
 
 
 def check_steps(script: Script) -> None:
     """Raise ValueError for the first step that cannot be performed."""
     for step in script.steps:
         if step.action != CHECK:
-            convert_arguments(step, dict.fromkeys(node_names(script.nodes)))
+            convert_arguments(step, script, str)
 
 
 def _to_seconds(text: str) -> float:
-    if not 0 <= (seconds := float(text)) < float("inf"):
+    if not 0 <= (seconds := float(text)) <= DURATION_MAX_S:
         raise ValueError(text)
     return seconds
+
+
+def _to_count(text: str) -> int:
+    if not text.isdecimal() or int(text) >= 2**32:
+        raise ValueError(text)
+    return int(text)
+
+
+_NUMBERS = {"float": _to_seconds, "int": _to_count, "Offset": int}

@@ -1,88 +1,105 @@
-"""What clients and operators ask of the cluster in a script. Each method is an action, and `via` is the client's node."""
+"""Clients publish, read and remove messages, and the history records it. `via` is the client's node."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
-from tests.faults.history.clients import Client
+from tests.faults.history.clients import Client, Recorder
 from tests.faults.history.records import (
+    Connection,
     CreateStream,
     DeleteMessage,
     DeleteStream,
     Operation,
     Publish,
     Purge,
+    Request,
     Stream,
     Update,
 )
-from tests.faults.history.streams import list_subjects
+from tests.faults.history.streams import STREAMS, list_subjects
 from tests.faults.history.workload import ATTEMPTS, LOW_LIMIT
-from tests.simulator.cluster import Cluster
-from tests.simulator.ledger import LEDGER, Ledger
+from tests.simulator.cluster import ACCOUNT, Cluster
+from tests.simulator.marks import LeftOutError, action
 from tests.simulator.nodes import Node
+from tests.simulator.streams import Published, Purged, Setting
+from tests.simulator.waivers import REPLICATION_S
+
+LARGE_MESSAGES, LARGE_BYTES = 12, 800_000
 
 
 class Changes:
-    def __init__(self, cluster: Cluster, clients: Mapping[str, Client], ledger: Ledger) -> None:
-        self._cluster, self._clients, self._ledger = cluster, clients, ledger
+    def __init__(self, cluster: Cluster, clients: Mapping[str, Client], recorder: Recorder) -> None:
+        self._cluster, self._clients, self._recorder = cluster, clients, recorder
 
-    # Messages
-
-    async def publish(self, stream: Stream, via: Node, count: int) -> None:
+    @action
+    async def publish(self, stream: Published, via: Node, count: int) -> None:
         for number in range(count):
             subjects = list_subjects(stream)
             await self._clients[via.name].send(stream, Publish(subjects[number % len(subjects)]))
 
-    async def purge(self, stream: Stream, via: Node) -> None:
+    @action
+    async def publish_large(self, stream: Purged, via: Node) -> None:
+        """Publish enough to fill blocks and segments of the WAL, so that a node that is away needs a snapshot."""
+        for _ in range(LARGE_MESSAGES):
+            await self._clients[via.name].call(stream, Publish(list_subjects(stream)[1], LARGE_BYTES), timeout_s=0.01)
+
+    @action
+    async def read(self, stream: Published, via: Node) -> None:
+        if Setting.LOCAL_READS in self._cluster.settings:
+            raise LeftOutError("a local read may return anything old during a fault")
+        await self._clients[via.name].read(stream)
+
+    async def read_settled(self, stream: Stream, via: str) -> bool:
+        """Read a stream whose replicas are all current. A local read may miss the last moments even then."""
+        if not await self._clients[via].read(stream):
+            return False
+        if Setting.LOCAL_READS in self._cluster.settings:
+            reads = self._recorder.history.reads
+            reads[-1] = replace(reads[-1], began_at=reads[-1].began_at - REPLICATION_S)
+        return True
+
+    @action
+    async def purge(self, stream: Purged, via: Node) -> None:
         await self._repeat(stream, via, Purge())
 
-    async def purge_subject(self, stream: Stream, via: Node) -> None:
+    @action
+    async def purge_subject(self, stream: Purged, via: Node) -> None:
         await self._repeat(stream, via, Purge(list_subjects(stream)[0]))
 
-    async def delete_message(self, stream: Stream, via: Node, seq: int) -> None:
+    @action
+    async def delete_message(self, stream: Purged, via: Node, seq: int) -> None:
         await self._repeat(stream, via, DeleteMessage(seq))
 
-    async def lower_limit(self, stream: Stream, via: Node) -> None:
+    @action
+    async def lower_limit(self, stream: Purged, via: Node) -> None:
         await self._repeat(stream, via, Update(LOW_LIMIT), Update())
 
-    async def recreate(self, stream: Stream, via: Node) -> None:
+    @action
+    async def recreate(self, stream: Purged, via: Node) -> None:
         await self._repeat(stream, via, DeleteStream(), CreateStream())
+
+    @action
+    async def purge_account(self, via: Node) -> None:
+        """The history gets a deletion of each stream without an answer, because the purge may outlast its response."""
+        streams, requests = self._cluster.streams.values(), self._recorder.history.requests
+        if any(stream not in STREAMS for stream in streams):
+            raise LeftOutError("the script has a stream from which nothing may be removed")
+        for stream in streams:
+            requests.append(
+                Request(len(requests), Connection(0, via.name), stream, DeleteStream(), self._recorder.now())
+            )
+        await self._cluster.change(via.name, f"ACCOUNT.PURGE.{ACCOUNT}", user="sys")
+        for stream in streams:
+            await self._repeat(stream, via, CreateStream())
 
     async def _repeat(self, stream: Stream, via: Node, *operations: Operation) -> None:
         """Send each request until it succeeds within a short time-out, or its attempts are used up."""
         for operation in operations:
             for _ in range(ATTEMPTS):
                 has_succeeded = await self._clients[via.name].call(stream, operation)
-                self._cluster.log.write(
-                    "client", f"{operation} of {stream.name}: {'ok' if has_succeeded else 'failed'}"
-                )
+                outcome = "ok" if has_succeeded else "failed"
+                self._cluster.log.write("client", f"{operation} of {stream.name} through {via.name}: {outcome}")
                 if has_succeeded:
                     break
-
-    # Leaders and placement
-
-    async def step_down(self, stream: Stream, via: Node) -> None:
-        await self._cluster.change(via.name, f"STREAM.LEADER.STEPDOWN.{stream.name}")
-
-    async def step_down_meta(self, via: Node) -> None:
-        await self._cluster.change(via.name, "META.LEADER.STEPDOWN", user="sys")
-
-    async def evacuate(self, stream: Stream, via: Node, peer: Node) -> None:
-        await self._cluster.change(via.name, f"STREAM.PEER.EVACUATE.{stream.name}", {"peer": peer.name})
-
-    async def remove_peer(self, stream: Stream, via: Node, peer: Node) -> None:
-        """Like the CLI, this reads the stream's info first. Without a quorum, a removal may lose messages by design."""
-        if "error" not in await self._cluster.request(via.name, f"$JS.API.STREAM.INFO.{stream.name}"):
-            await self._cluster.change(via.name, f"STREAM.PEER.REMOVE.{stream.name}", {"peer": peer.name})
-
-    async def update(self, via: Node) -> None:
-        await self._ledger.update(via.name)
-
-    async def scale(self, via: Node, replicas: int) -> None:
-        await self._ledger.update(via.name, num_replicas=replicas)
-
-    async def move(self, via: Node, avoided: Node) -> None:
-        await self._ledger.update(via.name, placement={"tags": [f"not-{avoided.name}"]})
-
-    async def cancel_move(self, via: Node) -> None:
-        await self._cluster.change(via.name, f"STREAM.CANCEL_MOVE.{LEDGER.name}")

@@ -4,56 +4,99 @@ from __future__ import annotations
 
 import json
 from contextlib import AbstractAsyncContextManager, suppress
-from pathlib import Path
 from typing import Any
 
 import trio
 
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
+from services.jetstream_node.storage import meta_store
+from services.shared.engine.operations import META
+from services.shared.process.role_plan import JETSTREAM_ROLE
+from tests.faults.history.clients import CONNECTION_ERRORS
+from tests.faults.history.records import Stream
 from tests.kit.jetstream import JetStreamClient, jetstream_client
-from tests.kit.jetstream_clusters import ACCOUNTS, ENCRYPTED_NODE, FAST_PING_CONFIG, node_names
-from tests.simulator.nodes import CLIENT_PORT, ROUTE_PORT, Node, Surroundings
+from tests.kit.jetstream_clusters import ENCRYPTED_NODE, FAST_PING_CONFIG, node_names
+from tests.simulator.marks import LeftOutError
+from tests.simulator.nodes import ROUTE_PORT, Node, Surroundings
+from tests.simulator.scripts import Script
+from tests.simulator.streams import SYNC_INTERVAL_S, Setting, configure
 
-CONNECTION_ERRORS = (OSError, AssertionError, trio.TooSlowError)
-"""The raw client reports a closed or silent connection with an assertion."""
 TIMEOUT_S = 2.0
+ACCOUNT, TENANT_ACCOUNT, TENANT_USER = "APP", "TENANT", "tenant"
+LEADER_OF, META_NAME = "@", "meta"
+"""A script names a leader as `@ORDERS` or `@meta`."""
+SHORT_META_LOG = 3
+
+
+def encode_body(body: object) -> bytes:
+    return body if isinstance(body, bytes) else json.dumps(body).encode()
 
 
 class Cluster:
     """The node n1 has the tags `n1`, `not-n2`, `not-n3` and so on."""
 
-    def __init__(self, directory: Path, surroundings: Surroundings, *, size: int) -> None:
-        self.network, self.log = surroundings.network, surroundings.log
-        self.servers = {name: Node(name, directory / name, surroundings) for name in node_names(size)}
+    def __init__(self, surroundings: Surroundings, script: Script) -> None:
+        self.network, self.log, self.settings = surroundings.network, surroundings.log, script.settings
+        self.nursery = surroundings.nursery
+        self.streams = {stream.name: configure(stream, script.settings) for stream in script.streams}
+        self.servers = {name: Node(name, surroundings) for name in node_names(script.nodes)}
         for node in self.servers.values():
-            config = self._write_config(node).encode()
-            flags = FlagOverrides(config_file=f"{node.name}.conf")
-            node.options = load_options(flags=flags, environ={}, read_file=lambda _, text=config: text).options
+            node.configure(self._write_config(node))
+        if Setting.FREQUENT_CHECKPOINTS in script.settings:
+            meta_store.CHECKPOINT_ENTRIES = SHORT_META_LOG
 
     def _write_config(self, node: Node) -> str:
+        def choose(setting: Setting, text: str) -> str:
+            return f"{text}, " if setting in self.settings else ""
+
         routes = ", ".join(f'"nats://{each.host}:{ROUTE_PORT}"' for each in self.servers.values())
         tags = ", ".join(name if name == node.name else f"not-{name}" for name in self.servers)
-        key = f", key: {node.name}" if node.name == ENCRYPTED_NODE else ""
+        key = choose(Setting.ENCRYPTION, f"key: {node.name}") if node.name == ENCRYPTED_NODE else ""
+        interval = choose(Setting.NODE_INTERVAL, f'sync_interval: "{SYNC_INTERVAL_S}s"')
+        pool = choose(Setting.ONE_ROUTE, "pool_size: 1")
         return f"""
-            server_name: {node.name}, server_tags: [{tags}], listen: "{node.host}:{CLIENT_PORT}"
-            jetstream {{ store_dir: "{node.directory}"{key} }}
-            cluster {{ {FAST_PING_CONFIG}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
-            fleet {{ engine_threads: 1, stream_workers: 1 }}
-            {ACCOUNTS}"""
+            server_tags: [{tags}]
+            jetstream {{ {key}{interval}store_dir: "{node.directory}" }}
+            cluster {{ {FAST_PING_CONFIG}{pool}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
+            fleet {{ stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}
+            accounts {{
+                {ACCOUNT} {{ jetstream: enabled, users: [{{user: app, password: app}}] }}
+                {TENANT_ACCOUNT} {{ jetstream: enabled, users: [{{user: {TENANT_USER}, password: {TENANT_USER}}}] }}
+                SYS {{ users: [{{user: sys, password: sys}}] }}
+            }}
+            system_account: SYS, no_auth_user: app"""
+
+    def build_config(self, stream: Stream) -> dict[str, Any]:
+        return {"name": stream.name, "num_replicas": 3, "allow_direct": True, **stream.overrides}
+
+    def find(self, name: str) -> Node | Stream:
+        """Resolve a name of a script. Of two nodes that consider themselves leader, the later term counts."""
+        if not name.startswith(LEADER_OF):
+            return self.servers.get(name) or self.streams[name]
+        terms: dict[Node, int] = {}
+        for node in self.servers.values():
+            if JETSTREAM_ROLE in node.roles and (core := node.jetstream):
+                assignment = core.meta.machine.assignments.get((ACCOUNT, name[1:]))
+                group = META if name[1:] == META_NAME else assignment and assignment.group
+                if group is not None and core.leaders.is_leader(group):
+                    terms[node] = core.leaders.term(group)
+        if not terms:
+            raise LeftOutError(f"{name[1:]} has no leader")
+        return max(terms, key=terms.__getitem__)
 
     def client(self, name: str, user: str = "app") -> AbstractAsyncContextManager[JetStreamClient]:
         return jetstream_client(self.servers[name], user)
 
-    async def request(self, via: str, subject: str, body: object = None, *, user: str = "app") -> dict[str, Any]:
+    async def request(
+        self, via: str, subject: str, body: object = b"", *, user: str = "app", headers: bytes = b""
+    ) -> dict[str, Any]:
         """Send a request on a new connection. Without a response, return an error as the API would."""
         with suppress(*CONNECTION_ERRORS), trio.move_on_after(TIMEOUT_S):
             async with self.client(via, user) as js:
-                response = await js.request(subject, json.dumps(body).encode() if body else b"")
+                response = await js.request(subject, encode_body(body), headers=headers)
                 return response.json() if response.payload else {"error": {"description": "no responders"}}
         return {"error": {"description": "no answer"}}
 
-    async def change(self, via: str, call: str, body: object = None, *, user: str = "app") -> bool:
+    async def change(self, via: str, call: str, body: object = b"", *, user: str = "app") -> bool:
         """Call the JetStream API, log the outcome, and return whether the call has succeeded."""
         error = (await self.request(via, f"$JS.API.{call}", body, user=user)).get("error")
         self.log.write("client", f"{call} through {via}: {error['description'] if error else 'ok'}")

@@ -1,7 +1,8 @@
-"""The faults of a script. Each method is an action, and undoes its fault before it returns."""
+"""The faults of a script. Each action undoes its fault before it returns."""
 
 from __future__ import annotations
 
+import random
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,54 +14,76 @@ from tests.faults.history.clients import Recorder
 from tests.faults.history.records import Fault, FaultKind
 from tests.kit.eventually import pace
 from tests.simulator.cluster import Cluster
+from tests.simulator.damage import DAMAGED, damage_file
 from tests.simulator.machines import MACHINES
+from tests.simulator.marks import LeftOutError, action
 from tests.simulator.nodes import ROLE_NAMES, Node
+from tests.simulator.processes import DISK_LATENCY_NS
+from tests.simulator.waivers import Waivers
 
-DISK_LATENCY_S = 200e-6
 POWER_CUT_WITHIN_S = 1.0
-
-
-class OverlapError(Exception):
-    """An action cannot run beside one that has not ended. The run goes on without it."""
+Offset = int
 
 
 class Faults:
-    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
+    def __init__(self, cluster: Cluster, recorder: Recorder, waivers: Waivers) -> None:
         self._cluster, self._network, self._history = cluster, cluster.network, recorder.history
-        self._recorder = recorder
+        self._recorder, self._waivers = recorder, waivers
         self._affected: set[str] = set()
 
     # Processes
 
+    @action
     async def kill(self, node: Node, seconds: float) -> None:
         with self._affect(f"the processes of {node.name}"):
+            self._waivers.on_crash(node.name, has_lost_power=False)
             node.kill()
             await _last(seconds)
             node.start()
 
+    @action
     async def kill_router(self, node: Node, seconds: float) -> None:
         await self._kill_role(node, ROUTER_ROLE, seconds)
 
+    @action
     async def kill_jetstream(self, node: Node, seconds: float) -> None:
         await self._kill_role(node, JETSTREAM_ROLE, seconds)
 
+    @action
     async def stop(self, node: Node, seconds: float) -> None:
         with self._affect(f"the processes of {node.name}"):
-            await node.stop()
+            if not await node.stop():
+                self._waivers.on_crash(node.name, has_lost_power=False)
             await _last(seconds)
             node.start()
 
+    @action
     async def pause(self, node: Node, seconds: float) -> None:
         await self._pause(node, ROLE_NAMES, FaultKind.PAUSE, seconds)
 
+    @action
     async def pause_router(self, node: Node, seconds: float) -> None:
         await self._pause(node, (ROUTER_ROLE,), FaultKind.PAUSE_ROUTER, seconds)
 
+    @action
     async def pause_jetstream(self, node: Node, seconds: float) -> None:
         await self._pause(node, (JETSTREAM_ROLE,), FaultKind.PAUSE_JETSTREAM, seconds)
 
+    @action
+    async def remove_node(self, node: Node, seconds: float) -> None:
+        """Remove a node from the cluster. It joins again when it is restarted."""
+        with self._affect(f"the processes of {node.name}"):
+            self._waivers.on_wipe(node.name)
+            via = next(name for name in self._cluster.servers if name != node.name)
+            await self._cluster.change(via, "SERVER.REMOVE", {"peer": node.name}, user="sys")
+            await _last(seconds)
+            await node.stop()
+            node.start()
+
     async def _kill_role(self, node: Node, role: str, seconds: float) -> None:
         with self._affect(f"the processes of {node.name}"):
+            if role == JETSTREAM_ROLE:
+                self._waivers.on_crash(node.name, has_lost_power=False)
             node.kill_role(role)
             await _last(seconds)
             node.start_role(role)
@@ -76,26 +99,31 @@ class Faults:
 
     # The network
 
+    @action
     async def isolate(self, node: Node, seconds: float) -> None:
         with self._network.cut(*self._network.list_directions(node.interface)), self._record(FaultKind.CUT, node):
             await _last(seconds)
 
+    @action
     async def cut(self, sender: Node, receiver: Node, seconds: float) -> None:
         """Hold the bytes in one direction."""
         with self._network.cut((sender.interface, receiver.interface)), self._record(FaultKind.CUT, sender):
             await _last(seconds)
 
+    @action
     async def delay(self, node: Node, latency_s: float, seconds: float) -> None:
         with self._affect(f"the latency of {node.name}"):
-            node.interface.added_latency_s = latency_s
+            MACHINES.set_added_latency(node.machine.number, int(latency_s * 1e9))
             await _last(seconds)
-            node.interface.added_latency_s = 0
+            MACHINES.set_added_latency(node.machine.number, 0)
 
     # Disks and clocks
 
+    @action
     async def cut_power(self, node: Node, file_changes: int, seconds: float) -> None:
         """Cut the power after so many further writes and fsyncs, or after a second."""
         with self._affect(f"the processes of {node.name}"):
+            self._waivers.on_crash(node.name, has_lost_power=True)
             MACHINES.plan_power_cut(node.machine.number, file_changes)
             with trio.move_on_after(POWER_CUT_WITHIN_S):
                 await node.has_lost_power.wait()
@@ -105,28 +133,44 @@ class Faults:
                 await _last(seconds)
             node.start()
 
+    @action
     async def wipe(self, node: Node, seconds: float) -> None:
         """Kill a node and start it with an empty disk, which must have room for a new store."""
         with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
+            self._waivers.on_wipe(node.name)
             node.cut_power()
             shutil.rmtree(node.directory)
             await _last(seconds)
             node.start()
             await pace(0.01, why="the role creates its store")
 
+    @action
+    async def damage(self, node: Node, variant: int, seconds: float) -> None:
+        """Stop a node, so that it writes its blocks, and damage one of its files. `variant` draws the file and the harm."""
+        with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
+            self._waivers.on_wipe(node.name)
+            self._waivers.has_damaged = True
+            await node.stop()
+            self._cluster.log.write(node.name, f"{DAMAGED}: {damage_file(node.directory, random.Random(variant))}")
+            await _last(seconds)
+            node.start()
+
+    @action
     async def slow_disk(self, node: Node, latency_s: float, seconds: float) -> None:
         with self._affect(f"the disk latency of {node.name}"):
             MACHINES.set_disk_latency(node.machine.number, int(latency_s * 1e9))
             await _last(seconds)
-            MACHINES.set_disk_latency(node.machine.number, int(DISK_LATENCY_S * 1e9))
+            MACHINES.set_disk_latency(node.machine.number, DISK_LATENCY_NS)
 
+    @action
     async def fill_disk(self, node: Node, free_bytes: int, seconds: float) -> None:
         with self._affect(f"the disk space of {node.name}"):
             MACHINES.fill_disk(node.machine.number, free_bytes)
             await _last(seconds)
             MACHINES.fill_disk(node.machine.number, None)
 
-    async def step_clock(self, node: Node, offset_s: int, seconds: float) -> None:
+    @action
+    async def step_clock(self, node: Node, offset_s: Offset, seconds: float) -> None:
         """Only one clock is wrong at a time, because the nodes rely on the majority."""
         kind = FaultKind.CLOCK_FORWARD if offset_s > 0 else FaultKind.CLOCK_BACK
         with self._affect("a clock"), self._record(kind, node):
@@ -137,7 +181,7 @@ class Faults:
     @contextmanager
     def _affect(self, part: str) -> Iterator[None]:
         if part in self._affected:
-            raise OverlapError(f"another fault affects {part}")
+            raise LeftOutError(f"another fault affects {part}")
         self._affected.add(part)
         try:
             yield

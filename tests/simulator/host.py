@@ -7,6 +7,7 @@ Nothing restores them, because each run has a process of its own.
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 import random
 import shutil
@@ -39,6 +40,19 @@ def replace_clocks(scheduler: Scheduler) -> None:
     time.monotonic = lambda: scheduler.now_ns / 1e9
     time.process_time_ns = lambda: 0
     time.sleep = _forbid("time.sleep")
+
+
+def replace_waiting(scheduler: Scheduler) -> None:
+    """Call within trio's run. Whenever trio would sleep, the engines run and the virtual time passes."""
+    manager = trio._core._run.GLOBAL_RUN_CONTEXT.runner.io_manager
+    get_events = type(manager).get_events
+
+    def run_engines_first(_manager: object, timeout_s: float) -> object:
+        scheduler.run_engines(timeout_s)
+        return get_events(manager, 0)
+
+    MACHINES.watch_python_input(manager._epoll.fileno())
+    type(manager).get_events = run_engines_first
 
 
 def replace_randomness(seed: int) -> None:
@@ -81,6 +95,8 @@ def replace_disk(scheduler: Scheduler) -> None:
 
     os.fsync, shutil.disk_usage = fsync, measure
     resources.read_mount = lambda fd: None
+    # Stretching the key of an encrypted store would take half of a run's time.
+    hashlib.scrypt = lambda key, scrypt=hashlib.scrypt, **options: scrypt(key, **options | {"n": 2})
 
 
 def replace_tcp(network: Network) -> None:

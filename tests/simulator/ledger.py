@@ -1,4 +1,4 @@
-"""A stream from which nothing is removed, while it is scaled, moved and updated. It has a consumer and a mirror."""
+"""A stream from which nothing is removed, while it is scaled, moved and updated. It has a consumer, and can have copies."""
 
 from __future__ import annotations
 
@@ -10,19 +10,28 @@ from typing import Any
 
 import trio
 
-from tests.faults.history.clients import Recorder
+from tests.faults.history.clients import CONNECTION_ERRORS, Recorder
 from tests.faults.history.records import NEVER, Request, Stream
 from tests.faults.history.streams import list_subjects
 from tests.kit.eventually import every
-from tests.kit.jetstream import JetStreamClient
-from tests.simulator.cluster import CONNECTION_ERRORS, TIMEOUT_S, Cluster
+from tests.kit.jetstream import JetStreamClient, header_block
+from tests.simulator.cluster import TIMEOUT_S, Cluster
+from tests.simulator.marks import LeftOutError, action
+from tests.simulator.nodes import Node
+from tests.simulator.streams import ARCHIVE, LEDGER, MIRROR, Scaled
+from tests.simulator.waivers import Waivers
 
-LEDGER = Stream("LEDGER")
-MIRROR = Stream("MIRROR")
 CONSUMER = "WORKER"
 PULL_INTERVAL_S = 0.5
+SIZE_LIMIT = 10_000
+"""Each update lowers the limit on the size of a message by one byte, so a publish shows which one is enforced."""
+_NEVER_STORED = header_block("Nats-Expected-Last-Sequence: 999999999")
 _PULL = json.dumps({"batch": 100, "no_wait": True}).encode()
-_REPLICATED = {"num_replicas": 3, "allow_direct": True, "metadata": {"natsfleet.stale_reads": "deny"}}
+_CONFIGS = {
+    LEDGER: {"subjects": list_subjects(LEDGER), "description": "0", "max_msg_size": SIZE_LIMIT},
+    MIRROR: {"mirror": {"name": LEDGER.name}},
+    ARCHIVE: {"sources": [{"name": LEDGER.name}]},
+}
 
 
 @dataclass
@@ -34,47 +43,87 @@ class _Revision:
 
 
 class Ledger:
-    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
-        self._cluster, self._recorder = cluster, recorder
+    def __init__(self, cluster: Cluster, recorder: Recorder, waivers: Waivers) -> None:
+        self._cluster, self._recorder, self._waivers = cluster, recorder, waivers
         self._revisions = [_Revision(0, 0)]
+        self._config: dict[str, Any] = {}
+        """The configuration in the latest response."""
         self._delivered: set[int] = set()
         self._confirmed_at: dict[int, float] = {}
         """When the ack of each message was confirmed."""
-        self._failures: list[str] = []
+        self._repeated: dict[int, float] = {}
+        """The same for the messages that were delivered again afterwards."""
+        self._undone: list[str] = []
+        self.may_have_lost_tail = False
+        waivers.on_waived = self._forget_acks
 
     async def create(self, via: str) -> bool:
-        stream = {"name": LEDGER.name, "subjects": list_subjects(LEDGER), "description": "0"}
-        mirror = {"name": MIRROR.name, "mirror": {"name": LEDGER.name}}
-        consumer = {"durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": 3 * 10**9}
         calls = {
-            f"STREAM.CREATE.{LEDGER.name}": stream | _REPLICATED,
-            f"STREAM.CREATE.{MIRROR.name}": mirror | _REPLICATED,
-            f"CONSUMER.CREATE.{LEDGER.name}.{CONSUMER}": {"stream_name": LEDGER.name, "config": consumer},
+            f"STREAM.CREATE.{stream.name}": self._cluster.build_config(stream) | _CONFIGS[stream]
+            for stream in self._cluster.streams.values()
+            if stream in _CONFIGS
         }
+        consumer = {"durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": 3 * 10**9}
+        calls[f"CONSUMER.CREATE.{LEDGER.name}.{CONSUMER}"] = {"stream_name": LEDGER.name, "config": consumer}
         return all([await self._cluster.change(via, call, body) for call, body in calls.items()])
 
-    async def update(self, via: str, **changes: Any) -> bool:
+    # Updates
+
+    @action
+    async def update(self, stream: Scaled, via: Node) -> None:
+        await self.send_update(via.name)
+
+    @action
+    async def move(self, stream: Scaled, via: Node, avoided: Node) -> None:
+        await self.send_update(via.name, placement={"tags": [f"not-{avoided.name}"]})
+
+    @action
+    async def scale(self, stream: Scaled, via: Node, replicas: int) -> None:
+        if self._waivers.has_wiped:
+            raise LeftOutError("the stream could resume from an empty replica")
+        self._waivers.on_replicas_given_up(stream, is_unreplicated=replicas == 1)
+        # Unlike the CLI, this does not depend on an answer from the stream's leader.
+        await self._write_config(via.name, self._config | {"num_replicas": replicas})
+
+    async def send_update(self, via: str, **changes: Any) -> bool:
         """Read the configuration and write it back with these changes, as the CLI does."""
-        if (config := await self._read_config(via)) is None:
+        if not await self._read_config(via):
             return False
-        config |= changes | {"description": str(len(self._revisions))}
+        return await self._write_config(via, self._config | changes)
+
+    async def _read_config(self, via: str) -> bool:
+        info = await self._cluster.request(via, f"$JS.API.STREAM.INFO.{LEDGER.name}")
+        self._config = info.get("config", self._config)
+        return "config" in info
+
+    async def _write_config(self, via: str, config: dict[str, Any]) -> bool:
+        config |= {"description": str(len(self._revisions)), "max_msg_size": SIZE_LIMIT - len(self._revisions)}
         self._revisions.append(revision := _Revision(self._recorder.now()))
         if await self._cluster.change(via, f"STREAM.UPDATE.{LEDGER.name}", config):
-            revision.succeeded_at = self._recorder.now()
+            revision.succeeded_at, self._config = self._recorder.now(), config
         return revision.succeeded_at < NEVER
 
-    async def _read_config(self, via: str) -> dict[str, Any] | None:
-        return (await self._cluster.request(via, f"$JS.API.STREAM.INFO.{LEDGER.name}")).get("config")
-
-    async def check_revision(self, via: str) -> bool:
-        """Record a failure if an update was undone. Return whether the stream has answered."""
-        if (config := await self._read_config(via)) is None:
-            return False
-        found = int(config["description"])
+    async def check_revision(self, via: str) -> str:
+        """Record a failure if an update was undone. Return why the stream does not enforce its configuration yet."""
+        if not await self._read_config(via):
+            return "it has no info"
+        too_large = bytes(self._config["max_msg_size"] + 1 - len(_NEVER_STORED))
+        answer = await self._cluster.request(via, list_subjects(LEDGER)[0], too_large, headers=_NEVER_STORED)
+        if "exceeds maximum" not in answer["error"]["description"]:
+            return f"a message that is too large gets {answer}"
+        found = int(self._config["description"])
         for number, later in enumerate(self._revisions):
             if self._revisions[found].succeeded_at < later.sent_at and later.succeeded_at < NEVER:
-                self._failures.append(f"{LEDGER.name}: update {number} was undone, and the stream has that of {found}")
-        return True
+                self._undone.append(f"{LEDGER.name}: update {number} was undone, and the stream has that of {found}")
+        return ""
+
+    async def reset(self, via: str) -> bool:
+        """Give the stream three replicas anywhere. One update cannot change both."""
+        if not await self._read_config(via):
+            return False
+        if self._config.get("placement") and not await self._write_config(via, self._config | {"placement": None}):
+            return False
+        return await self._write_config(via, self._config | {"num_replicas": 3})
 
     # The consumer
 
@@ -95,7 +144,7 @@ class Ledger:
             if message.payload:
                 self._delivered.add(number := int(message.payload))
                 if self._confirmed_at.get(number, NEVER) < pulled_at:
-                    self._failures.append(f"{LEDGER.name}: message #{number} was delivered after its confirmed ack")
+                    self._repeated[number] = self._confirmed_at[number]
                 unconfirmed[await js.send(message.reply, b"+ACK")] = number
             elif message.subject == pull:
                 pull = ""
@@ -104,19 +153,29 @@ class Ledger:
 
     # Checks
 
+    def _forget_acks(self, stream: Stream, since: float) -> None:
+        """The stream may have lost the end of its log from this time on."""
+        if stream != LEDGER:
+            return
+        self.may_have_lost_tail = True
+        self._confirmed_at = {number: at for number, at in self._confirmed_at.items() if at < since}
+        self._repeated = {number: at for number, at in self._repeated.items() if at < since}
+
     def list_acknowledged(self) -> list[Request]:
         return [each for each in self._recorder.history.requests if each.stream == LEDGER and each.has_succeeded]
 
-    def has_delivered(self, messages: list[Request]) -> bool:
-        return all(message.number in self._delivered for message in messages)
+    def list_undelivered(self, messages: list[Request]) -> list[int]:
+        return [message.number for message in messages if message.number not in self._delivered]
 
-    def is_mirrored(self, messages: list[Request]) -> bool:
-        """Return whether the latest read of the mirror has these messages."""
-        *_, latest = (read for read in self._recorder.history.reads if read.stream == MIRROR)
-        return all(message.number in latest.messages for message in messages)
+    def list_uncopied(self, copy: Stream, messages: list[Request]) -> list[int]:
+        """Return the messages that the latest read of the copy lacks."""
+        *_, latest = (read for read in self._recorder.history.reads if read.stream == copy)
+        return [message.number for message in messages if message.number not in latest.messages]
 
     def list_failures(self) -> Iterator[str]:
-        yield from self._failures
+        yield from self._undone
+        for number in self._repeated:
+            yield f"{LEDGER.name}: message #{number} was delivered after its confirmed ack"
         by_seq: dict[int, Request] = {}
         for message in self.list_acknowledged():
             if (first := by_seq.setdefault(message.seq, message)) is not message:

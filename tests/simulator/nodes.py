@@ -16,9 +16,13 @@ import trio
 
 from services.jetstream_node.main_loop import JetStreamService
 from services.jetstream_node.resources import open_resources
+from services.jetstream_node.wiring import Core
 from services.router.server import serve
 from services.router.startup import ENTROPY_BYTES, build_core
+from services.shared.config.flags.overrides import FlagOverrides
+from services.shared.config.load import load_options
 from services.shared.config.options.node import Options
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process import control
 from services.shared.process.control import ChannelClosedError, ControlChannel, create_logger
 from services.shared.process.node_identity import make_identity
@@ -27,6 +31,7 @@ from services.shared.role_link.fd_passing import RENDEZVOUS, make_rendezvous
 from services.supervisor.node.roles import ROLES
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
+from tests.simulator.marks import Failure
 from tests.simulator.network import Network
 from tests.simulator.processes import Machine, Process, Scheduler
 
@@ -38,6 +43,7 @@ _STOP_GRACE_NS = {role.name: role.stop_grace_ns for role in ROLES}
 
 
 class Surroundings(NamedTuple):
+    directory: Path
     scheduler: Scheduler
     network: Network
     log: Log
@@ -49,34 +55,59 @@ class Role:
     process: Process
     channel: ControlChannel
     lock_fd: int | None = None
+    engine: ForwardingEngine | None = None
+    is_ready: bool = False
     has_finished: trio.Event = field(default_factory=trio.Event)
     has_ended: trio.Event = field(default_factory=trio.Event)
 
 
 class Node:
-    """`host` and `client_port` are what the test kit's clients need of a server."""
+    """`host`, `client_port`, `is_ready` and `log_text` are what the test kit needs of a server."""
 
     client_port = CLIENT_PORT
 
-    def __init__(self, name: str, directory: Path, surroundings: Surroundings) -> None:
-        self.name, self.directory = name, directory
-        self._scheduler, self._network, self._log, self._nursery = surroundings
-        self.machine = Machine(str(directory))
+    def __init__(self, name: str, surroundings: Surroundings) -> None:
+        self.name, self.directory = name, surroundings.directory / name
+        _, self._scheduler, self._network, self._log, self._nursery = surroundings
+        self.machine = Machine(str(self.directory), on_power_loss=self.cut_power)
         self.interface = self._network.add_host(self.machine)
         self.host = self.interface.ip
         self.options: Options | None = None
         self.roles: dict[str, Role] = {}
         """The roles that are running."""
+        self.jetstream: Core | None = None
+        """The parts of the latest JetStream role."""
         self.has_lost_power = trio.Event()
         self._incarnations = Counter[str]()
         self._is_stopping = False
+        self._lines: list[str] = []
+
+    @property
+    def is_ready(self) -> bool:
+        return ROUTER_ROLE in self.roles and self.roles[ROUTER_ROLE].is_ready
+
+    @property
+    def has_started(self) -> bool:
+        return all(name in self.roles and self.roles[name].is_ready for name in ROLE_NAMES)
+
+    def log_text(self) -> str:
+        """Return what the roles have logged since the node has started."""
+        return "\n".join(self._lines)
 
     # Starting
+
+    def configure(self, config: str) -> None:
+        """Set the configuration of the next start. The simulator has no pool of I/O threads."""
+        text = f'server_name: {self.name}, listen: "{self.host}:{CLIENT_PORT}"\nfleet {{ stream_workers: 1 }}\n{config}'
+        content = text.replace("fleet {", "fleet { engine_threads: 1,").encode()
+        flags = FlagOverrides(config_file=f"{self.name}.conf")
+        self.options = load_options(flags=flags, environ={}, read_file=lambda _: content).options
 
     def start(self) -> None:
         self._identity, self._started_ns = make_identity(server_name=self.name), time.time_ns()
         self._rendezvous = dict(zip(ROLE_NAMES, make_rendezvous(), strict=True))
         self._incarnations.clear()
+        self._lines.clear()
         self._is_stopping, self.has_lost_power = False, trio.Event()
         self._network.bind(self.interface, CLIENT_PORT)
         self._network.bind(self.interface, ROUTE_PORT).listen()
@@ -111,7 +142,7 @@ class Node:
         log = create_logger(plan, channel)
         if plan.role == ROUTER_ROLE:
             core = build_core(plan, log, entropy=os.urandom(ENTROPY_BYTES))
-            role.process.start_threads(self._nursery, on_power_loss=self.cut_power)
+            role.engine = core.engine
             await serve(plan, channel, core)
         else:
             resources = open_resources(
@@ -123,9 +154,9 @@ class Node:
                 host_memory_bytes=MEMORY_BYTES,
                 temp_dir="",
             )
-            role.lock_fd = resources.lock_fd
-            role.process.start_threads(self._nursery, on_power_loss=self.cut_power)
-            await JetStreamService(plan, channel, resources).serve()
+            service = JetStreamService(plan, channel, resources)
+            role.lock_fd, role.engine, self.jetstream = resources.lock_fd, resources.engine, service._core
+            await service.serve()
         self._log.write(self.name, f"the {plan.role} has exited")
         self.kill_role(plan.role)
         if not self._is_stopping:
@@ -139,15 +170,17 @@ class Node:
                 for record in role.channel.receive():
                     match record:
                         case control.LogLine(level=level, text=text):
-                            self._log.write(actor, f"[{level}] {text}")
+                            self._lines.append(f"[{level}] {text}")
+                            self._log.write(actor, self._lines[-1])
                         case control.Ready():
+                            role.is_ready = True
                             self._log.write(actor, "is ready")
                             if name == JETSTREAM_ROLE and ROUTER_ROLE in self.roles:
                                 self.roles[ROUTER_ROLE].channel.send(control.StreamsReady())
                         case control.Finished():
                             role.has_finished.set()
                         case control.Failed(text=text):
-                            raise AssertionError(f"the {name} of {self.name} has failed: {text}")
+                            raise Failure(f"the {name} of {self.name} has failed: {text}")
 
     # Ending
 
@@ -157,7 +190,7 @@ class Node:
         if role.lock_fd is not None:
             os.close(role.lock_fd)
         if name == ROUTER_ROLE:
-            self._network.close_connections(self.interface, loses_output=loses_output)
+            MACHINES.close_connections(self.machine.number, loses_output)
         role.has_ended.set()
 
     def kill(self, *, loses_output: bool = False) -> None:
@@ -170,9 +203,9 @@ class Node:
         self._log.write(self.name, f"has lost power, and {MACHINES.cut_power(self.machine.number)} sectors")
         self.has_lost_power.set()
 
-    async def stop(self) -> None:
-        """Stop the roles in the supervisor's order, and kill one that outlasts its grace period."""
-        self._is_stopping = True
+    async def stop(self) -> bool:
+        """Stop the roles in the supervisor's order. Return false if one has outlasted its grace period and was killed."""
+        self._is_stopping = is_clean = True
         await self._command(ROUTER_ROLE, control.PrepareStop(timeout_ns=10**9), 1, lambda role: role.has_finished)
         for name in reversed(ROLE_NAMES):
             grace_ns = _STOP_GRACE_NS[name]
@@ -180,7 +213,9 @@ class Node:
             if name in self.roles:
                 self._log.write(self.name, f"the {name} has outlasted its grace period")
                 self.kill_role(name)
+                is_clean = False
         self.kill()
+        return is_clean
 
     async def _command(
         self, name: str, command: control.ToRole, timeout_s: float, get_event: Callable[[Role], trio.Event]

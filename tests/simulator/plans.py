@@ -1,77 +1,123 @@
-"""Draws the script of a seed. Each seed uses only some of the actions, so that rare combinations occur often."""
+"""Draws the script of a seed. Each seed uses only a few streams and actions, so that rare combinations occur often."""
 
 from __future__ import annotations
 
+import inspect
 import random
+from dataclasses import replace
 
+from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
-from tests.simulator.actions import ACTIONS
+from tests.simulator.actions import ACTIONS, list_names
 from tests.simulator.faults import Faults
-from tests.simulator.ledger import LEDGER, MIRROR
 from tests.simulator.scripts import CHECK, Script, Step
+from tests.simulator.streams import BACKUP, COPIES, LEDGER, Setting
 
-ROUNDS = 2
-BURSTS_MAX = 4
 YEAR_S = 365 * 86400
-WIPE = "wipe"
-_PLACEMENT_ACTIONS = ("step-down", "evacuate", "remove-peer")
-_UNREPLICATED_HOSTS = {stream.host for stream in STREAMS}
+GAPS_S = (0.003, 0.03, 0.3, 1, 3)
+"""The distance between two steps lies between one round trip and one election."""
+_SETTING_ODDS = {Setting.ONE_ROUTE: 0.8, Setting.FREQUENT_CHECKPOINTS: 0.4, Setting.ENCRYPTION: 0.3}
+_OTHER_SETTING_ODDS = 0.12
+_LOSSES_OF_A_NODE = ("wipe", "damage", "remove-node")
+"""These come directly after a check, when every replicated stream has two other copies."""
+_WEIGHTS = {
+    "restore": 6,
+    "scale": 6,
+    "update": 4,
+    "cancel-move": 3,
+    "move": 2,
+    "purge": 2,
+    "use-api": 0.7,
+    "publish-large": 0.7,
+}
+"""How often a round uses a change, compared with one that is not listed."""
+_COSTLY = ("use-api", "publish-large")
+"""A round has each of these only once, because it takes as long as all other steps."""
 
 
 def draw_script(seed: int) -> Script:
     rng = random.Random(seed)
-    nodes = node_names(rng.choice((3, 3, 4, 5)))
-    faults = [name for name, action in ACTIONS.items() if action.owner is Faults and name != WIPE]
-    changes = [name for name, action in ACTIONS.items() if action.owner is not Faults]
-    faults, changes = (rng.sample(names, rng.randint(1, len(names) // 2)) for names in (faults, changes))
-    steps: list[Step] = []
-    for _ in range(ROUNDS):
-        if rng.random() < 0.1:
-            # Directly after a check, every replicated stream has two other copies.
-            steps.append(_draw_step(rng, WIPE, [name for name in nodes if name not in _UNREPLICATED_HOSTS], 0.1))
-        for _ in range(rng.randint(1, BURSTS_MAX)):
-            steps += _draw_burst(rng, faults, changes, nodes)
-        steps.append(Step(0, CHECK))
-    return Script(seed, len(nodes), tuple(steps[:-1]))
+    settings = tuple(each for each in Setting if rng.random() < _SETTING_ODDS.get(each, _OTHER_SETTING_ODDS))
+    script = Script(seed, rng.choice((3, 3, 3, 4, 5)), _draw_streams(rng), settings, ())
+    steps = _Planner(rng, script).draw_round()
+    while rng.random() < 0.15:
+        steps += [Step(0, CHECK), *_Planner(rng, script).draw_round()]
+    return replace(script, steps=tuple(steps))
 
 
-def _draw_burst(rng: random.Random, faults: list[str], changes: list[str], nodes: list[str]) -> list[Step]:
-    """Return faults and changes that follow each other closely, on a scale from one round trip to one election."""
-    actions = [*rng.choices(faults, k=rng.choice((1, 1, 2, 3))), *rng.choices(changes, k=rng.randint(2, 8))]
-    if rng.random() < 0.6:
+def _draw_streams(rng: random.Random) -> tuple[Stream, ...]:
+    purged, ledger = rng.sample(STREAMS, rng.choice((1, 1, 2))), [LEDGER, *rng.sample(COPIES, rng.choice((0, 0, 1)))]
+    choices = (purged, ledger, [BACKUP], [*purged, *ledger, BACKUP])
+    return tuple(rng.choices(choices, weights=(8, 9, 2, 1))[0])
+
+
+class _Planner:
+    """Draws the steps between two checks. Each step is near an earlier one, or within a fault or near its end."""
+
+    def __init__(self, rng: random.Random, script: Script) -> None:
+        self._rng, self._script = rng, script
+        self._timed: list[tuple[float, Step]] = []
+        self._anchors = [rng.uniform(0.2, 1.5)]
+
+    def draw_round(self) -> list[Step]:
+        rng, script = self._rng, self._script
+        if rng.random() < 0.18:
+            spare = [name for name in node_names(script.nodes) if all(each.host != name for each in script.streams)]
+            action = rng.choice(_LOSSES_OF_A_NODE)
+            numbers = (self._draw_number(each.name) for each in ACTIONS[action].parameters[1:])
+            self._timed.append((0, Step(0, action, (rng.choice(spare), *numbers))))
+        elif LEDGER in script.streams and rng.random() < 0.4:
+            self._timed.append((0, Step(0, "scale", (LEDGER.name, "n1", "1"))))
+        possible = [name for name in ACTIONS if self._is_possible(name)]
+        faults = rng.sample([name for name in possible if ACTIONS[name].owner is Faults], rng.randint(1, 4))
+        others = [name for name in possible if ACTIONS[name].owner is not Faults]
+        changes = rng.choices(others, [_WEIGHTS.get(name, 1) for name in others], k=rng.randint(2, 5))
+        actions = [*rng.choices(faults, k=rng.randint(1, 5)), *rng.choices(changes, k=rng.randint(4, 20))]
         rng.shuffle(actions)
-    gap_s = rng.choice((0.003, 0.03, 0.5))
-    return [_draw_step(rng, action, nodes, gap_s if index else 3) for index, action in enumerate(actions)]
+        for at, action in enumerate(actions):
+            if action not in _COSTLY or action not in actions[:at]:
+                self._add(action)
+        self._timed.sort(key=lambda each: each[0])
+        starts = [0, *(start for start, _ in self._timed)]
+        return [replace(step, delay_s=round(start - starts[at], 3)) for at, (start, step) in enumerate(self._timed)]
 
+    def _is_possible(self, action: str) -> bool:
+        if action == "purge-account":
+            return all(stream in STREAMS for stream in self._script.streams)
+        has_streams = all(list_names(each, self._script) != [] for each in ACTIONS[action].parameters)
+        return has_streams and action not in _LOSSES_OF_A_NODE
 
-def _draw_step(rng: random.Random, action: str, nodes: list[str], delay_max_s: float) -> Step:
-    arguments = tuple(str(_draw_argument(rng, action, each.name, nodes)) for each in ACTIONS[action].parameters)
-    return Step(round(rng.uniform(0, delay_max_s), 3), action, arguments)
+    def _add(self, action: str) -> None:
+        rng, parameters = self._rng, ACTIONS[action].parameters
+        start = round(max(0.1, rng.choice(self._anchors) + rng.uniform(-1, 1) * rng.choice(GAPS_S)), 3)
+        arguments = {each.name: self._draw_argument(each) for each in parameters}
+        self._timed.append((start, Step(0, action, tuple(arguments.values()))))
+        self._anchors.append(start)
+        if "seconds" in arguments:
+            end = start + float(arguments["seconds"])
+            self._anchors += [start, start, rng.uniform(start, end), end, end]
 
+    def _draw_argument(self, parameter: inspect.Parameter) -> str:
+        """A fault hits a leader in half of the cases."""
+        if (names := list_names(parameter, self._script)) is None:
+            return self._draw_number(parameter.name)
+        if parameter.annotation != "Node":
+            return self._rng.choice(names)
+        nodes, leaders = names[: self._script.nodes], names[self._script.nodes :]
+        return self._rng.choice(nodes if parameter.name == "via" or self._rng.random() < 0.5 else leaders)
 
-def _draw_argument(rng: random.Random, action: str, name: str, nodes: list[str]) -> object:
-    match name:
-        case "node" | "via" | "peer" | "avoided" | "sender" | "receiver":
-            return rng.choice(nodes)
-        case "stream" if action in _PLACEMENT_ACTIONS:
-            return rng.choice([LEDGER, LEDGER, MIRROR, *(each for each in STREAMS if not each.host)]).name
-        case "stream":
-            return rng.choice([*STREAMS, LEDGER] if action == "publish" else STREAMS).name
-        case "seconds":
-            return round(rng.uniform(*rng.choice(((0, 0.3), (0.3, 3), (3, 12)))), 2)
-        case "latency_s":
-            return rng.choice((0.002, 0.02, 0.2))
-        case "file_changes":
-            return rng.randrange(12)
-        case "free_bytes":
-            return rng.choice((0, 64 << 10, 4 << 20))
-        case "offset_s":
-            return rng.choice((-YEAR_S, -10, 10, YEAR_S))
-        case "count":
-            return rng.choice((5, 50))
-        case "seq":
-            return rng.randint(1, 40)
-        case "replicas":
-            return rng.choice((1, 1, 2, 3, len(nodes)))
-    raise ValueError(f"plans.py cannot draw the parameter '{name}' of the action '{action}'")
+    def _draw_number(self, name: str) -> str:
+        rng = self._rng
+        choices = {
+            "seconds": [round(rng.uniform(*span), 2) for span in ((0, 0.3), (0.3, 3), (0.3, 3), (3, 12))],
+            "latency_s": (0.002, 0.02, 0.2),
+            "file_changes": range(12),
+            "free_bytes": (0, 64 << 10, 4 << 20),
+            "offset_s": (-YEAR_S, -10, 10, YEAR_S),
+            "count": (5, 40),
+            "seq": range(1, 20),
+            "replicas": (1, 1, 2, 3, 3, self._script.nodes),
+            "variant": range(10**6),
+        }
+        return str(rng.choice(choices[name]))

@@ -2,31 +2,28 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 import trio
-from trio.testing import MockClock
 
 from services.shared.process.wall_clock import WALL_CLOCK, WallClock
-from tests.kit.eventually import pace
 from tests.simulator.machines import MACHINES
 
-STEP_S = 2e-6
+STEP_NS = 2_000
 """The virtual time that one step of a task takes. Code that polls the clock thus sees it advance."""
-LEAD_MAX_NS = 1_000_000
-"""A short fsync only moves the clock of its process ahead. The thread waits once that lead exceeds this."""
-TURN_S = 20e-6
-"""The virtual time between two turns of a busy thread."""
+DISK_LATENCY_NS = 200_000
 
 
 class Machine:
     """A node's clock and disk."""
 
-    def __init__(self, directory: str) -> None:
-        self.number: int = MACHINES.add_machine(directory)
+    def __init__(self, directory: str, *, on_power_loss: Callable[[], None] | None = None) -> None:
+        self.number: int = MACHINES.add_machine(directory, DISK_LATENCY_NS)
         self.clock_offset_ns = 0
+        self.on_power_loss = on_power_loss
 
     def set_clock_offset(self, offset_ns: int) -> None:
         self.clock_offset_ns = offset_ns
@@ -47,10 +44,12 @@ class Process:
 
     def pause(self) -> None:
         self.is_paused = True
+        MACHINES.set_paused(self.number, True)
 
     def resume(self) -> None:
         if not self.is_killed:
             self.is_paused = False
+            MACHINES.set_paused(self.number, False)
             while self.held:
                 trio.lowlevel.reschedule(self.held.pop())
 
@@ -58,34 +57,14 @@ class Process:
         self.is_paused = self.is_killed = True
         MACHINES.kill(self.number)
 
-    def start_threads(self, nursery: trio.Nursery, *, on_power_loss: Callable[[], None]) -> None:
-        """Start a task for each thread that the process's engine has so far."""
-        for thread, input_fd in MACHINES.list_threads(self.number):
-            nursery.start_soon(_run_thread, thread, input_fd, on_power_loss, name="engine thread")
 
-
-async def _run_thread(thread: int, input_fd: int, on_power_loss: Callable[[], None]) -> None:
-    try:
-        while turn := MACHINES.take_turn(thread):
-            blocked_ns, timeout_ns = turn
-            if blocked_ns > LEAD_MAX_NS or timeout_ns == 0:
-                await pace(blocked_ns / 1e9 + TURN_S, why="the thread is busy")
-            if timeout_ns is None:
-                await trio.lowlevel.wait_readable(input_fd)
-            elif timeout_ns:
-                with trio.move_on_after(timeout_ns / 1e9):
-                    await trio.lowlevel.wait_readable(input_fd)
-    except MACHINES.PowerLost:
-        on_power_loss()
-
-
-class Scheduler(trio.abc.Instrument):
-    """Knows the virtual time, and the process whose code is running. Clients and the network run in `outside`."""
+class Scheduler(trio.abc.Instrument, trio.abc.Clock):
+    """Knows the virtual time, and the process whose code is running. Clients run in `outside`."""
 
     def __init__(self) -> None:
-        self.clock = MockClock(autojump_threshold=0)
         self.now_ns = 0
         self.current = self.outside = None
+        self._machines: dict[int, Machine] = {}
 
     def start(self) -> None:
         """Take over the tasks that start from now on."""
@@ -94,15 +73,35 @@ class Scheduler(trio.abc.Instrument):
 
     def spawn(self, nursery: trio.Nursery, process: Process, main: Callable[[], Awaitable[None]]) -> None:
         """Start the first task of a process."""
+        self._machines[process.machine.number] = process.machine
         parent, self.current = self.current, process
         nursery.start_soon(main)
         self.current = parent
 
     def enter(self, process: Process) -> None:
-        self.clock.jump(STEP_S)
-        self.current, self.now_ns = process, int(self.clock.current_time() * 1e9)
+        self.current = process
+        self.now_ns += STEP_NS
         WALL_CLOCK.__dict__ = process.wall_clock.__dict__
         MACHINES.enter(process.number, self.now_ns)
+
+    def run_engines(self, timeout_s: float) -> None:
+        """Run the threads of all processes, and the network, until a task has input or the time is up."""
+        self.now_ns, without_power = MACHINES.run(self.now_ns + math.ceil(timeout_s * 1e9))
+        if without_power is not None:
+            self._machines[without_power].on_power_loss()
+
+    # The clock
+
+    def start_clock(self) -> None:
+        """The virtual time starts at zero."""
+
+    def current_time(self) -> float:
+        return self.now_ns / 1e9
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.now_ns / 1e9
+
+    # The instrument
 
     def task_spawned(self, task: trio.lowlevel.Task) -> None:
         self.current.tasks[task] = None

@@ -5,113 +5,176 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 import trio
 
-from services.shared.process.role_plan import JETSTREAM_ROLE
-from tests.faults.history.clients import Client
+from tests.faults.history.clients import CONNECTION_ERRORS, Client
 from tests.faults.history.records import CreateStream, Publish, Stream, Update
 from tests.faults.history.streams import STREAMS, list_subjects
 from tests.kit.eventually import eventually
-from tests.simulator.cluster import CONNECTION_ERRORS, TIMEOUT_S, Cluster
-from tests.simulator.ledger import LEDGER, MIRROR, Ledger
+from tests.simulator import leftovers
+from tests.simulator.backups import Backups
+from tests.simulator.changes import Changes
+from tests.simulator.cluster import TENANT_ACCOUNT, TENANT_USER, TIMEOUT_S, Cluster
+from tests.simulator.ledger import Ledger
+from tests.simulator.marks import Failure
+from tests.simulator.streams import BACKUP, COPIES, LEDGER, MIRROR
+from tests.simulator.tenant import Tenant
 
 RECOVERY_S = 60.0
 """The virtual time within which each condition must hold."""
+POLL_S = 0.25
 
 
+@dataclass
 class Recovery:
-    def __init__(self, cluster: Cluster, clients: Mapping[str, Client], ledger: Ledger) -> None:
-        self._cluster, self._clients, self._ledger = cluster, clients, ledger
-        self._first_tasks: Counter[str] | None = None
+    """Each `find` method returns what is still wrong, or an empty string."""
 
-    async def create_ledger(self, via: str) -> None:
-        await self._wait(f"{LEDGER.name} to be created", partial(self._ledger.create, via))
+    cluster: Cluster
+    clients: Mapping[str, Client]
+    changes: Changes
+    ledger: Ledger
+    backups: Backups
+    tenant: Tenant
+    first_tasks: Counter[str] | None = None
+
+    async def create_streams(self, via: str) -> None:
+        """The first check creates the other streams."""
+        await self._wait_healthy()
+        for stream, owner in ((LEDGER, self.ledger), (BACKUP, self.backups)):
+            if stream.name in self.cluster.streams:
+                await eventually(partial(owner.create, via), within_s=RECOVERY_S, what=f"{stream.name} to be created")
 
     async def check(self, via: str) -> None:
         """Afterwards each stream has its first configuration, and all its replicas are current."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._check_ledger, via)
-            for stream in STREAMS:
-                nursery.start_soon(self._check_stream, stream, via)
-        for name in self._cluster.servers:
-            await self._wait(f"{name} to be healthy", partial(self._find_health_problem, name), is_obstacle=True)
-        await self._check_tasks()
+            for stream in self.cluster.streams.values():
+                if stream == LEDGER:
+                    nursery.start_soon(self._check_ledger, via)
+                elif stream == BACKUP:
+                    nursery.start_soon(_wait, f"{stream.name} to be restored", partial(self._find_backup_problem, via))
+                elif stream in STREAMS:
+                    nursery.start_soon(_wait, f"{stream.name} to work", partial(self._find_problem, stream, via))
+            if self.tenant.is_used:
+                nursery.start_soon(self._check_tenant, via)
+        await self._wait_healthy()
+        await self._check_leftovers()
 
-    async def _check_tasks(self) -> None:
-        """The JetStream roles together must come back to the tasks that they had at the first check."""
-        if self._first_tasks is None:
-            self._first_tasks = self._count_tasks()
-        await self._wait("tasks to end", lambda: dict(self._count_tasks() - self._first_tasks), is_obstacle=True)
+    # Streams
 
-    def _count_tasks(self) -> Counter[str]:
-        roles = (node.roles[JETSTREAM_ROLE] for node in self._cluster.servers.values())
-        return Counter(task.name for role in roles for task in role.process.tasks)
+    async def _find_problem(self, stream: Stream, via: str) -> str:
+        """This starts over after each failure, because a deletion that has timed out can still run."""
+        call = partial(self.clients[via].call, stream, timeout_s=TIMEOUT_S)
+        if not (await call(Update()) or (await call(CreateStream()) and await call(Update()))):
+            return "it takes no update"
+        return await self._find_message_problem(stream, via)
 
-    async def _check_stream(self, stream: Stream, via: str) -> None:
-        call = partial(self._clients[via].call, stream, timeout_s=TIMEOUT_S)
+    async def _find_message_problem(self, stream: Stream, via: str) -> str:
+        if not await self.clients[via].call(stream, Publish(list_subjects(stream)[0])):
+            return "it stores no message"
+        return await self._find_read_problem(stream, via)
 
-        async def restore() -> bool:
-            return await call(Update()) or (await call(CreateStream()) and await call(Update()))
+    async def _find_read_problem(self, stream: Stream, via: str) -> str:
+        if problem := await self._find_placement_problem(stream.name, via):
+            return problem
+        return "" if await self.changes.read_settled(stream, via) else "it cannot be read"
 
-        await self._wait(f"{stream.name} to accept an update", restore)
-        await self._check_messages(stream, via)
+    async def _find_placement_problem(self, name: str, via: str, *, user: str = "app") -> str:
+        """An evacuation that has found no replacement waits for a new node, so this cancels it."""
+        info = await self.cluster.request(via, f"$JS.API.STREAM.INFO.{name}", user=user)
+        if "error" in info:
+            return info["error"]["description"]
+        cluster = info["cluster"]
+        if "waiting for a server that can replace" in str(cluster.get("desired")):
+            await self.cluster.change(via, f"STREAM.CANCEL_MOVE.{name}", user=user)
+        current = [peer for peer in cluster.get("replicas", []) if peer["current"]]
+        is_settled = "desired" not in cluster and len(current) + 1 == info["config"]["num_replicas"]
+        return "" if is_settled else f"its replicas are not current: {cluster}"
+
+    async def _find_backup_problem(self, via: str) -> str:
+        await self.backups.restore_if_missing(via)
+        return await self._find_read_problem(BACKUP, via)
 
     async def _check_ledger(self, via: str) -> None:
-        ledger = self._ledger
-        await self._wait(f"{LEDGER.name} to answer", partial(ledger.check_revision, via))
-        await self._wait(f"{LEDGER.name} to drop its placement", partial(ledger.update, via, placement=None))
-        await self._wait(f"{LEDGER.name} to scale back", partial(ledger.update, via, num_replicas=3))
-        await self._check_messages(LEDGER, via)
-        messages = ledger.list_acknowledged()
+        ledger, name = self.ledger, LEDGER.name
 
-        async def is_mirrored() -> bool:
-            return await self._clients[via].read(MIRROR) and ledger.is_mirrored(messages)
+        async def find_problem() -> str:
+            if await ledger.reset(via):
+                return await self._find_message_problem(LEDGER, via)
+            return await self._find_placement_problem(name, via) or "it takes no update"
 
-        await self._wait(f"the consumer of {LEDGER.name} to get all messages", partial(ledger.has_delivered, messages))
-        await self._wait(f"{MIRROR.name} to have all messages", is_mirrored)
-        await self._wait_settled(MIRROR, via)
-
-    async def _check_messages(self, stream: Stream, via: str) -> None:
-        client, publish = self._clients[via], Publish(list_subjects(stream)[0])
-        await self._wait(f"{stream.name} to store a message", partial(client.call, stream, publish))
-        await self._wait(f"{stream.name} to be read", partial(client.read, stream))
-        await self._wait_settled(stream, via)
-
-    async def _wait_settled(self, stream: Stream, via: str) -> None:
-        async def find_obstacle() -> str:
-            info = await self._cluster.request(via, f"$JS.API.STREAM.INFO.{stream.name}")
-            if "error" in info:
-                return info["error"]["description"]
-            cluster = info["cluster"]
-            current = [peer for peer in cluster.get("replicas", []) if peer["current"]]
-            return (
-                "" if "desired" not in cluster and len(current) + 1 == info["config"]["num_replicas"] else str(cluster)
+        async def find_uncopied(copy: Stream) -> object:
+            # A mirror that differs from its origin stops, and reports that.
+            may_differ = copy == MIRROR and ledger.may_have_lost_tail
+            return await self._find_read_problem(copy, via) or ledger.list_uncopied(
+                copy, [] if may_differ else messages
             )
 
-        await self._wait(f"the replicas of {stream.name} to be current", find_obstacle, is_obstacle=True)
+        await _wait(f"{name} to enforce its configuration", partial(ledger.check_revision, via))
+        await _wait(f"{name} to work", find_problem)
+        messages = ledger.list_acknowledged()
+        await _wait(f"the consumer of {name} to get these messages", partial(ledger.list_undelivered, messages))
+        for copy in COPIES:
+            if copy.name in self.cluster.streams:
+                await _wait(f"{copy.name} to have these messages", partial(find_uncopied, copy))
+
+    async def _check_tenant(self, via: str) -> None:
+        async def list_streams() -> list[str]:
+            response = await self.cluster.request(via, "$JS.API.STREAM.NAMES", user=TENANT_USER)
+            return ["unknown"] if "error" in response else response["streams"] or []
+
+        async def find_problems() -> list[str]:
+            problems = [
+                await self._find_placement_problem(name, via, user=TENANT_USER) for name in await list_streams()
+            ]
+            return list(filter(None, problems))
+
+        async def purge() -> list[str]:
+            await self.cluster.change(via, f"ACCOUNT.PURGE.{TENANT_ACCOUNT}", user="sys")
+            return await list_streams()
+
+        await _wait("the streams of the tenant to work", find_problems)
+        await self._wait_healthy()
+        await _wait("the streams of the tenant to be deleted", purge)
+
+    # Nodes
+
+    async def _wait_healthy(self) -> None:
+        for name in self.cluster.servers:
+            await _wait(f"{name} to be healthy", partial(self._find_health_problem, name))
 
     async def _find_health_problem(self, name: str) -> str:
+        if not self.cluster.servers[name].has_started:
+            return "it is starting"
         with suppress(*CONNECTION_ERRORS):
-            async with self._cluster.client(name, "sys") as js:
+            async with self.cluster.client(name, "sys") as js:
                 health = (await js.request(f"$SYS.REQ.SERVER.{js.client.info['server_id']}.HEALTHZ")).json()
                 return "" if health.get("data", {}).get("status") == "ok" else str(health.get("data") or health)
         return "no answer"
 
-    async def _wait(
-        self, what: str, probe: Callable[[], Awaitable[object] | object], *, is_obstacle: bool = False
-    ) -> None:
-        """Wait until the probe returns true. With `is_obstacle`, wait until it returns an empty description."""
-        last: object = None
+    async def _check_leftovers(self) -> None:
+        """The JetStream roles together must come back to the tasks that they had at the first check."""
+        cluster = self.cluster
+        if self.first_tasks is None:
+            self.first_tasks = leftovers.count_tasks(cluster)
+        await _wait("tasks to end", lambda: dict(leftovers.count_tasks(cluster) - self.first_tasks))
+        await _wait("the routers to hold no message", partial(leftovers.find_held_messages, cluster))
+        await _wait("the nodes to have the same meta state", partial(leftovers.find_meta_difference, cluster))
+        await _wait("the nodes to remove their old replicas", partial(leftovers.find_stray_replicas, cluster))
 
-        async def holds() -> bool:
-            nonlocal last
-            if isinstance(last := probe(), Awaitable):
-                last = await last
-            return bool(last) != is_obstacle
 
-        def describe() -> AssertionError:
-            return AssertionError(f"waited {RECOVERY_S:g} s for {what}" + (f"\n{last}" if is_obstacle else ""))
+async def _wait(what: str, find_problem: Callable[[], Awaitable[object] | object]) -> None:
+    problem: object = None
 
-        await eventually(holds, within_s=RECOVERY_S, poll_s=0.25, error=describe)
+    async def holds() -> bool:
+        nonlocal problem
+        if isinstance(problem := find_problem(), Awaitable):
+            problem = await problem
+        return not problem
+
+    def describe() -> Failure:
+        return Failure(f"waited {RECOVERY_S:g} s for {what}\n{problem}")
+
+    await eventually(holds, within_s=RECOVERY_S, poll_s=POLL_S, error=describe)

@@ -1,138 +1,21 @@
-"""Runs one script in a forked process, which starts from the same state every time and is never cleaned up."""
+"""Runs one script."""
 
 from __future__ import annotations
 
-import faulthandler
-import gc
-import os
-import pickle
-import resource
-import sys
-import tempfile
-import traceback
-from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
-from typing import NoReturn
 
-import trio
-
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
-from tests.simulator import host
 from tests.simulator.cluster import Cluster
-from tests.simulator.log import Log
-from tests.simulator.machines import MACHINES
-from tests.simulator.network import Network
-from tests.simulator.nodes import Surroundings
-from tests.simulator.processes import Scheduler
+from tests.simulator.damage import list_unexplained_damage
+from tests.simulator.isolation import Outcome, simulate
 from tests.simulator.scripts import Script
 from tests.simulator.workload import Workload
 
-REAL_TIME_MAX_S = 600
-"""A run that takes longer has a thread or a task that never waits."""
-TMPFS = "/dev/shm"
-_LOG, _ERRORS, _OUTPUT, _RESULT = "log", "internal-errors", "output", "result"
-
 
 @dataclass(frozen=True)
-class Result:
+class Result(Outcome):
     script: Script
-    failures: list[str]
-    log: str
-    virtual_s: float
 
 
 def run_script(script: Script) -> Result:
-    with tempfile.TemporaryDirectory(prefix="natsfleet-simulator-", dir=_find_tmpfs()) as name:
-        directory = Path(name)
-        sys.stdout.flush()
-        if not (pid := os.fork()):
-            _run_child(script, directory)
-        _, status = os.waitpid(pid, 0)
-        failures, virtual_s = [], 0.0
-        if status:
-            failures = [f"the simulator has crashed or hung\n{(directory / _OUTPUT).read_text()}"]
-        else:
-            failures, virtual_s = pickle.loads((directory / _RESULT).read_bytes())
-        if errors := (directory / _ERRORS).read_text():
-            failures.insert(0, f"a role has reported an internal error\n{errors}")
-        return Result(script, failures, (directory / _LOG).read_text(), virtual_s)
-
-
-def _find_tmpfs() -> str | None:
-    """The simulated disks need no real fsync."""
-    has_room = os.access(TMPFS, os.W_OK) and (size := os.statvfs(TMPFS)).f_bavail * size.f_frsize > 2 << 30
-    return TMPFS if has_room else None
-
-
-def _run_child(script: Script, directory: Path) -> NoReturn:
-    try:
-        for name in (_LOG, _ERRORS):
-            (directory / name).touch()
-        os.dup2(os.open(directory / _OUTPUT, os.O_WRONLY | os.O_CREAT), 2)
-        os.environ[REPORT_FILE_VARIABLE] = str(directory / _ERRORS)
-        # A killed role keeps its files open.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-        faulthandler.dump_traceback_later(REAL_TIME_MAX_S, exit=True, file=2)
-        gc.disable()  # It closes sockets at times that depend on the parent.
-        scheduler = Scheduler()
-        MACHINES.start(script.seed, host.EPOCH_NS)
-        host.replace_clocks(scheduler)
-        host.replace_randomness(script.seed)
-        host.replace_threads()
-        host.replace_disk(scheduler)
-        trio.run(_simulate, script, directory, scheduler, clock=scheduler.clock)
-    except BaseException:
-        traceback.print_exc()
-    finally:
-        os._exit(1)
-
-
-async def _simulate(script: Script, directory: Path, scheduler: Scheduler) -> None:
-    """Exit at the end of the script or at the first exception. A killed role's tasks could not be cancelled."""
-    with (directory / _LOG).open("w", buffering=1) as file:
-        log = Log(scheduler, file, directory=str(directory))
-
-        def finish(errors: list[str]) -> NoReturn:
-            log.write("script", workload.summarize())
-            outcome = [*workload.list_failures(), *errors], scheduler.now_ns / 1e9
-            (directory / _RESULT).write_bytes(pickle.dumps(outcome))
-            os._exit(0)
-
-        async def play() -> NoReturn:
-            await workload.play(nursery)
-            finish([])
-
-        scheduler.start()
-        async with trio.open_nursery() as tasks:
-            nursery = _FailFastNursery(tasks, on_error=lambda error: finish(list(_describe(error))))
-            host.replace_tcp(network := Network(scheduler, nursery, script.seed))
-            cluster = Cluster(directory, Surroundings(scheduler, network, log, nursery), size=script.nodes)
-            workload = Workload(cluster, script)
-            nursery.start_soon(play)
-
-
-class _FailFastNursery:
-    """Reports the exception of a task before trio cancels the others."""
-
-    def __init__(self, nursery: trio.Nursery, *, on_error: Callable[[BaseException], None]) -> None:
-        self._nursery, self._on_error = nursery, on_error
-
-    def start_soon(self, function: Callable[..., Awaitable[None]], *arguments: object, name: str = "") -> None:
-        async def run() -> None:
-            try:
-                await function(*arguments)
-            except BaseException as error:
-                self._on_error(error)
-
-        self._nursery.start_soon(run, name=name or function)
-
-
-def _describe(error: BaseException) -> Iterator[str]:
-    if isinstance(error, BaseExceptionGroup):
-        for each in error.exceptions:
-            yield from _describe(each)
-    elif isinstance(error, AssertionError) and str(error):
-        yield str(error)
-    else:
-        yield f"{type(error).__name__}: {error}\n{''.join(traceback.format_exception(error))}"
+    outcome = simulate(script.seed, lambda surroundings: Workload(Cluster(surroundings, script), script))
+    return Result([*outcome.failures, *list_unexplained_damage(outcome.log)], outcome.log, outcome.virtual_s, script)

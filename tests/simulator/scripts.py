@@ -1,6 +1,8 @@
 """A script is all that a run depends on. It stays valid when steps are removed from it.
 
 seed 7 nodes 3             # the seed draws the timing and the order of tasks
+streams ORDERS LEDGER
+settings encryption        # this line is optional
 0.500 kill n2 3            # half a second after the start of the previous step, kill n2 for 3 s
 0.020 purge ORDERS n1      # a step does not wait for the end of the previous one
 0.000 check                # this one does. Every script also begins and ends with it
@@ -9,14 +11,20 @@ seed 7 nodes 3             # the seed draws the timing and the order of tasks
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import TypeVar
+
+from tests.faults.history.records import Stream
+from tests.simulator.streams import ALL_STREAMS, COPIES, LEDGER, Setting
 
 CHECK = "check"
+Choice = TypeVar("Choice")
 
 
 @dataclass(frozen=True)
 class Step:
-    """`action` names a method of `Faults` or `Changes`, with hyphens."""
+    """`action` is a key of `ACTIONS`, or `CHECK`."""
 
     delay_s: float
     action: str
@@ -30,10 +38,15 @@ class Step:
 class Script:
     seed: int
     nodes: int
+    streams: tuple[Stream, ...]
+    settings: tuple[Setting, ...]
     steps: tuple[Step, ...]
 
     def __str__(self) -> str:
-        return "".join(f"{line}\n" for line in (f"seed {self.seed} nodes {self.nodes}", *self.steps))
+        lines = [f"seed {self.seed} nodes {self.nodes}", " ".join(["streams", *(each.name for each in self.streams)])]
+        if self.settings:
+            lines.append(" ".join(["settings", *(each.value for each in self.settings)]))
+        return "".join(f"{line}\n" for line in (*lines, *self.steps))
 
 
 def parse_script(text: str) -> Script:
@@ -41,7 +54,19 @@ def parse_script(text: str) -> Script:
     heading, *lines = [line for each in text.splitlines() if (line := each.partition("#")[0].strip())] or [""]
     if not (numbers := re.fullmatch(r"seed +(\d+) +nodes +([345])", heading)):
         raise ValueError(f"a script begins with 'seed NUMBER nodes 3', or 4 or 5, and not with '{heading}'")
-    return Script(int(numbers[1]), int(numbers[2]), tuple(map(_parse_step, lines)))
+    if not (streams := _take_list(lines, "streams", ALL_STREAMS)):
+        raise ValueError(f"the second line of a script is 'streams' and some of {', '.join(ALL_STREAMS)}")
+    if LEDGER not in streams and any(stream in COPIES for stream in streams):
+        raise ValueError(f"{' and '.join(each.name for each in COPIES)} need the stream {LEDGER.name}")
+    settings = _take_list(lines, "settings", {each.value: each for each in Setting})
+    return Script(int(numbers[1]), int(numbers[2]), streams, settings, tuple(map(_parse_step, lines)))
+
+
+def _take_list(lines: list[str], keyword: str, choices: Mapping[str, Choice]) -> tuple[Choice, ...]:
+    names = lines.pop(0).split()[1:] if lines and lines[0].split()[0] == keyword else []
+    if unknown := [name for name in names if name not in choices]:
+        raise ValueError(f"'{unknown[0]}' is none of the {keyword} {', '.join(choices)}")
+    return tuple(choices[name] for name in dict.fromkeys(names))
 
 
 def _parse_step(line: str) -> Step:

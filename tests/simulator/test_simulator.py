@@ -12,6 +12,7 @@ from tests.simulator.actions import ACTIONS, check_steps
 from tests.simulator.plans import draw_script
 from tests.simulator.scripts import CHECK, parse_script
 
+HEAD = "seed 1 nodes 3\nstreams ORDERS\n"
 SCRIPTS = sorted(Path(__file__).with_name("scripts").glob("*.txt"))
 
 
@@ -27,20 +28,24 @@ def test_kept_scripts_pass():
 
 
 def test_seeds_pass_and_repeat_their_logs_in_another_process():
-    first = simulate("--count", 2, "--log")
-    assert first.endswith("\n2 passed, 0 failed\n")
-    assert simulate("--count", 2, "--log", "--jobs", 2) == first
+    first = simulate("--count", 4, "--log")
+    assert first.endswith("\n4 passed, 0 failed\n")
+    assert simulate("--count", 4, "--log", "--jobs", 2) == first
+
+
+def test_j17_nodes_recover_and_agree_on_the_meta_state():
+    assert simulate("--seed", 5, "--count", 20).endswith("\n20 passed, 0 failed\n")
 
 
 def test_loss_of_the_only_copy_is_reported_and_its_script_is_shortened(tmp_path):
-    (tmp_path / "script").write_text("seed 1 nodes 3\n0 step-down ORDERS n1\n0.1 wipe n3 0.1\n")
+    (tmp_path / "script").write_text("seed 1 nodes 3\nstreams ORDERS SINGLE\n0 step-down ORDERS n1\n0.1 wipe n3 0.1\n")
     output = simulate(tmp_path / "script", "--shrink", code=1)
     assert re.search(r"^SINGLE: \d+ acknowledged message\(s\) missing", output, re.MULTILINE)
-    assert "The script:\nseed 1 nodes 3\n0.100 wipe n3 0.1\nRepeat" in output
+    assert "The script:\nseed 1 nodes 3\nstreams ORDERS SINGLE\n0.100 wipe n3 0.1\nRepeat" in output
 
 
 def test_drawn_scripts_use_every_action_and_survive_printing():
-    scripts = [draw_script(seed) for seed in range(200)]
+    scripts = [draw_script(seed) for seed in range(500)]
     assert {step.action for script in scripts for step in script.steps} == {*ACTIONS, CHECK}
     for script in scripts:
         check_steps(script)
@@ -51,11 +56,15 @@ def test_drawn_scripts_use_every_action_and_survive_printing():
     ("text", "error"),
     [
         ("", "a script begins with 'seed NUMBER nodes 3'"),
-        ("seed 1 nodes 3\nkill n1 1", "a step begins with a delay"),
-        ("seed 1 nodes 3\n0 melt n1", "unknown action"),
-        ("seed 1 nodes 3\n0 kill n4 1", "does not fit 'kill NODE SECONDS'"),
-        ("seed 1 nodes 3\n0 kill n1 -1", "does not fit 'kill NODE SECONDS'"),
-        ("seed 1 nodes 3\n0 purge ORDERS", "does not fit 'purge STREAM VIA'"),
+        ("seed 1 nodes 3\n0 kill n1 1", "the second line of a script is 'streams'"),
+        ("seed 1 nodes 3\nstreams MIRROR", "need the stream LEDGER"),
+        (f"{HEAD}settings fast", "'fast' is none of the settings"),
+        (f"{HEAD}kill n1 1", "a step begins with a delay"),
+        (f"{HEAD}0 melt n1", "unknown action"),
+        (f"{HEAD}0 kill n4 1", "NODE is one of n1, n2, n3, @meta, @ORDERS"),
+        (f"{HEAD}0 kill n1 -1", "SECONDS cannot be '-1'"),
+        (f"{HEAD}0 purge ORDERS", "does not fit 'purge STREAM VIA'"),
+        (f"{HEAD}0 scale ORDERS n1 1", "STREAM is a kind of stream that the script lacks"),
     ],
 )
 def test_malformed_script_is_rejected(text, error):

@@ -11,15 +11,21 @@ from tests.faults.history.clients import Client, Recorder
 from tests.faults.history.records import Publish
 from tests.faults.history.report import describe
 from tests.faults.history.runs import summarize
-from tests.faults.history.streams import STREAMS, list_subjects
+from tests.faults.history.streams import list_subjects
 from tests.kit.eventually import every, pace
 from tests.simulator.actions import ACTIONS, convert_arguments
+from tests.simulator.backups import Backups
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import Cluster
-from tests.simulator.faults import Faults, OverlapError
-from tests.simulator.ledger import LEDGER, Ledger
+from tests.simulator.faults import Faults
+from tests.simulator.ledger import Ledger
+from tests.simulator.marks import LeftOutError
+from tests.simulator.placement import Placement
 from tests.simulator.recovery import Recovery
 from tests.simulator.scripts import CHECK, Script, Step
+from tests.simulator.streams import LEDGER, SUITABLE
+from tests.simulator.tenant import Tenant
+from tests.simulator.waivers import Waivers
 
 PUBLISH_INTERVAL_S = 0.2
 
@@ -28,19 +34,24 @@ class Workload:
     def __init__(self, cluster: Cluster, script: Script) -> None:
         self._cluster, self._script, self._rng = cluster, script, random.Random(f"workload {script.seed}")
         self._recorder = recorder = Recorder()
-        self._clients = {name: Client(cluster, name, recorder) for name in cluster.servers}
-        self._ledger = Ledger(cluster, recorder)
-        self._recovery = Recovery(cluster, self._clients, self._ledger)
-        self._owners = {Faults: Faults(cluster, recorder), Changes: Changes(cluster, self._clients, self._ledger)}
+        self._clients = clients = {name: Client(cluster, name, recorder) for name in cluster.servers}
+        self._waivers = waivers = Waivers(cluster, recorder)
+        self._ledger, self._backups = Ledger(cluster, recorder, waivers), Backups(cluster, recorder)
+        checked = Changes(cluster, clients, recorder), self._ledger, self._backups, Tenant(cluster)
+        self._recovery = Recovery(cluster, clients, *checked)
+        owners = Faults(cluster, recorder, waivers), Placement(cluster, waivers), *checked
+        self._owners = {type(owner): owner for owner in owners}
 
-    async def play(self, background: trio.Nursery) -> None:
+    async def play(self) -> None:
         """Return after the last check, or after the first that shows a failure."""
+        background = self._cluster.nursery
         for node in self._cluster.servers.values():
             node.start()
+        await self._recovery.create_streams(self._draw_node())
         for client in self._clients.values():
             background.start_soon(client.run)
-        await self._recovery.create_ledger(self._draw_node())
-        background.start_soon(self._ledger.consume, self._draw_node())
+        if LEDGER in self._script.streams:
+            background.start_soon(self._ledger.consume, self._draw_node())
         background.start_soon(self._publish_steadily)
         steps = iter([Step(0, CHECK), *self._script.steps, Step(0, CHECK)])
         for first in steps:
@@ -51,33 +62,46 @@ class Workload:
                     running.start_soon(self._perform, step)
                     step = next(steps)
             await pace(step.delay_s, why="the step is not due")
-            self._cluster.log.write("script", CHECK)
-            await self._recovery.check(self._draw_node())
-            self._cluster.log.write("script", f"ended: {CHECK}")
-            if self.list_failures():
+            await self._check()
+            if self._list_failures():
                 return
 
-    def list_failures(self) -> list[str]:
-        history = self._recorder.history
-        return [*(describe(finding, history) for finding in check(history)), *self._ledger.list_failures()]
+    async def _check(self) -> None:
+        self._cluster.log.write("script", CHECK)
+        self._waivers.apply()
+        await self._recovery.check(self._draw_node())
+        self._waivers.begin_round()
+        self._cluster.log.write("script", f"ended: {CHECK}")
 
-    def summarize(self) -> str:
-        return summarize(self._recorder.history)
+    def _list_failures(self) -> list[str]:
+        history = self._recorder.history
+        findings = [describe(finding, history) for finding in check(history)]
+        return [*findings, *self._ledger.list_failures(), *self._backups.list_failures()]
+
+    def finish(self) -> list[str]:
+        self._cluster.log.write("script", summarize(self._recorder.history))
+        return self._list_failures()
 
     async def _perform(self, step: Step) -> None:
         action, log = ACTIONS[step.action], self._cluster.log
         text = " ".join([step.action, *step.arguments])
-        log.write("script", text)
         try:
-            await action.method(self._owners[action.owner], *convert_arguments(step, self._cluster.servers))
-        except OverlapError as error:
+            arguments = convert_arguments(step, self._script, self._cluster.find)
+            text = " ".join([step.action, *(getattr(each, "name", str(each)) for each in arguments)])
+            log.write("script", text)
+            if action.owner is Faults:
+                self._waivers.on_fault()
+            await action.method(self._owners[action.owner], *arguments)
+        except LeftOutError as error:
             log.write("script", f"left out: {text}, because {error}")
         else:
             log.write("script", f"ended: {text}")
 
     async def _publish_steadily(self) -> None:
+        if not (streams := [stream for stream in self._script.streams if stream in SUITABLE["Published"]]):
+            return
         async for _ in every(PUBLISH_INTERVAL_S):
-            stream = self._rng.choice([*STREAMS, LEDGER, LEDGER])
+            stream = self._rng.choice(streams)
             await self._clients[self._draw_node()].send(stream, Publish(self._rng.choice(list_subjects(stream))))
 
     def _draw_node(self) -> str:

@@ -50,7 +50,7 @@ pub struct ForwardingEngine {
 
 impl ForwardingEngine {
     /// Runs a query on the forwarding thread with the GIL released.
-    fn query<T: Send + 'static>(
+    pub(crate) fn query<T: Send + 'static>(
         &self,
         py: Python<'_>,
         read: impl FnOnce(&mut EventLoop) -> T + Send + 'static,

@@ -6,6 +6,7 @@ from tests.cluster.jetstream.two_accounts import ACCOUNTS, TAGS, find_meta_leade
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 COUNT = 400
 CREATES_AT_ONCE = 20
@@ -46,8 +47,9 @@ async def test_purge_deletes_all_streams_of_only_that_account(tmp_path):
         assert (await other.state("S0"))["messages"] == 1
 
 
-async def test_next_meta_leader_completes_a_purge_and_keeps_later_streams(tmp_path):
-    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster:
+@simulated
+async def test_next_meta_leader_completes_a_purge_and_keeps_later_streams():
+    async with simulated_cluster(more=ACCOUNTS, tags=TAGS) as cluster:
         leader, host = await find_meta_leader_and_follower(cluster)
         (third,) = set(cluster.names) - {leader, host}
         async with cluster.client(third) as js, jetstream_client(cluster.servers[third], "sys") as system:

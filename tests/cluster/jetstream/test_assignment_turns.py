@@ -6,10 +6,12 @@ from tests.cluster.jetstream.two_accounts import ACCOUNTS, TAGS, find_meta_leade
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 
-async def test_update_that_waits_for_a_dead_leader_lets_others_create(tmp_path):
-    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster:
+@simulated
+async def test_update_that_waits_for_a_dead_leader_lets_others_create():
+    async with simulated_cluster(more=ACCOUNTS, tags=TAGS) as cluster:
         leader, host = await find_meta_leader_and_follower(cluster)
         config = {"name": "S", "subjects": ["S.>"], "placement": {"tags": [host]}}
         async with cluster.client(leader) as js, jetstream_client(cluster.servers[leader], "b") as other:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from tests.kit.dead_letters import TARGET_KEY, read_stream, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 STREAMS = {
     "JOBS": {"retention": "workqueue", "allow_msg_schedules": True},
@@ -24,8 +22,9 @@ async def update(js: JetStreamClient, name: str, **changes) -> None:
     await eventually(is_updated, within_s=30)
 
 
-async def test_new_replicas_continue_from_a_snapshot(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path, tags={"n1": "old", "n2": "new"}) as cluster:
+@simulated
+async def test_new_replicas_continue_from_a_snapshot() -> None:
+    async with simulated_cluster(tags={"n1": "old", "n2": "new"}) as cluster:
         async with cluster.client("n3") as js:
             for name, config in STREAMS.items():
                 await js.create_stream_when_ready(name, placement={"tags": ["old"]}, **config)

@@ -16,6 +16,7 @@ from tests.kit.eventually import eventually, every
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.monitoring import get
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 TAGS: Final = {"n3": "far", "n4": "far", "n5": "other"}
 PROMPT_S: Final = 3.0
@@ -72,8 +73,9 @@ async def test_all_nodes_show_a_stopped_node_as_offline(tmp_path: Path) -> None:
             assert [each["name"] for each in stream["cluster"]["replicas"] if each.get("offline")] == ["n3"]
 
 
-async def test_replicated_stream_is_offline_as_soon_as_its_last_host_has_stopped(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path, count=5, tags=TAGS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_replicated_stream_is_offline_as_soon_as_its_last_host_has_stopped() -> None:
+    async with simulated_cluster(count=5, tags=TAGS) as cluster, cluster.client("n1") as js:
         await js.create_stream_when_ready("S", num_replicas=2, placement={"tags": ["far"]})
         await cluster.stop("n3")
         await cluster.stop("n4")

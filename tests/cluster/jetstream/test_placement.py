@@ -13,6 +13,7 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, JetStreamCluster, jetstream_cluster
 from tests.kit.system_client import system_client
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 ACCOUNTS = """
 accounts {
@@ -146,8 +147,9 @@ async def test_requests_are_answered_while_the_leader_leaves_the_group(shared_cl
             nursery.cancel_scope.cancel()
 
 
-async def test_removed_server_is_replaced(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path, count=4, more=ACCOUNTS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_removed_server_is_replaced() -> None:
+    async with simulated_cluster(count=4, more=ACCOUNTS) as cluster, cluster.client("n1") as js:
         created = await js.create_stream("S", num_replicas=3)
         victim = next(name for name in get_peer_names(created) if name != "n1")
         await cluster.kill(victim)
@@ -167,8 +169,9 @@ async def test_removed_server_is_replaced(tmp_path: Path) -> None:
         )
 
 
-async def test_offline_stream_and_lost_quorum_return_errors(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path) as cluster:
+@simulated
+async def test_offline_stream_and_lost_quorum_return_errors() -> None:
+    async with simulated_cluster() as cluster:
         async with cluster.client("n1") as js:
             await js.create_stream("ONE")
             host = (await js.api("STREAM.INFO.ONE"))["cluster"]["leader"]

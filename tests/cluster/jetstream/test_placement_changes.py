@@ -14,6 +14,7 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 from tests.kit.system_client import system_client
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 CONFIG = {"name": "S", "subjects": ["S.>"]}
 
@@ -52,8 +53,9 @@ async def publish(js, count, subject="S.a"):
         assert "seq" in await js.publish(subject)
 
 
-async def test_cancel_keeps_the_updates_made_during_the_move(tmp_path):
-    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_cancel_keeps_the_updates_made_during_the_move():
+    async with simulated_cluster(more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
         await lead_meta_group_on_n1(cluster)
         await js.create_stream("S", max_msgs=2, placement={"tags": ["az:1"]})
         cluster.pause("n3")
@@ -73,8 +75,9 @@ async def test_cancel_keeps_the_updates_made_during_the_move(tmp_path):
         assert info["state"]["messages"] == 5
 
 
-async def test_update_that_its_node_has_missed_is_enforced_and_a_later_one_is_refused(tmp_path):
-    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_update_that_its_node_has_missed_is_enforced_and_a_later_one_is_refused():
+    async with simulated_cluster(more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
         await lead_meta_group_on_n1(cluster)
         config = {**CONFIG, "placement": {"tags": ["az:3"]}}
         await js.api("STREAM.CREATE.S", **config, max_msgs=2)
@@ -107,8 +110,9 @@ async def expect_survival(cluster, *, lost, returning):
 
 
 @pytest.mark.parametrize("moment", ["before", "during", "before, with an outdated replica"])
-async def test_stream_scaled_up_without_a_node_survives_the_loss_of_another(tmp_path, moment):
-    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_stream_scaled_up_without_a_node_survives_the_loss_of_another(moment):
+    async with simulated_cluster(more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
         await lead_meta_group_on_n1(cluster)
         is_outdated = "outdated" in moment
         host = (await js.create_stream("S", num_replicas=3 if is_outdated else 1))["cluster"]["leader"]
@@ -129,9 +133,10 @@ async def test_stream_scaled_up_without_a_node_survives_the_loss_of_another(tmp_
 
 
 @pytest.mark.parametrize("change", ["peer removal", "move after creation"])
-async def test_stream_that_changed_a_peer_without_a_node_survives_the_loss_of_another(tmp_path, change):
+@simulated
+async def test_stream_that_changed_a_peer_without_a_node_survives_the_loss_of_another(change):
     async with (
-        jetstream_cluster(tmp_path, count=5, more=ACCOUNTS, tags={**TAGS, "n5": '"az:5"'}) as cluster,
+        simulated_cluster(count=5, more=ACCOUNTS, tags={**TAGS, "n5": '"az:5"'}) as cluster,
         cluster.client("n1") as js,
     ):
         await lead_meta_group_on_n1(cluster)
@@ -150,8 +155,9 @@ async def test_stream_that_changed_a_peer_without_a_node_survives_the_loss_of_an
 
 
 @pytest.mark.parametrize("remedy", ["peer removal", "scale down"])
-async def test_stream_without_a_quorum_resumes_without_its_dead_peer(tmp_path, remedy):
-    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_stream_without_a_quorum_resumes_without_its_dead_peer(remedy):
+    async with simulated_cluster(more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
         await lead_meta_group_on_n1(cluster)
         dead = max(get_peer_names(await js.create_stream("S", num_replicas=2)))
         await publish(js, 3)
@@ -174,8 +180,9 @@ async def test_stream_without_a_quorum_resumes_without_its_dead_peer(tmp_path, r
         assert (await js.state("S"))["messages"] == 4
 
 
-async def test_evacuation_waits_for_a_spare_node_and_names_what_cannot_move(tmp_path):
-    async with jetstream_cluster(tmp_path, count=4, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+@simulated
+async def test_evacuation_waits_for_a_spare_node_and_names_what_cannot_move():
+    async with simulated_cluster(count=4, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
         await lead_meta_group_on_n1(cluster)
         await cluster.kill("n4")
         await wait_until_offline(cluster, "n4")
@@ -281,8 +288,9 @@ async def test_removal_of_a_server_is_announced(tmp_path):
         assert (advisory["server"], advisory["server_id"], advisory["cluster"]) == ("n3", server_id, "C1")
 
 
-async def test_streams_return_after_empty_nodes_have_formed_a_meta_group(tmp_path):
-    async with jetstream_cluster(tmp_path) as cluster:
+@simulated
+async def test_streams_return_after_empty_nodes_have_formed_a_meta_group():
+    async with simulated_cluster() as cluster:
         async with cluster.client("n1") as js:
             await js.create_stream_when_ready("S", num_replicas=3)
             await publish(js, 3)

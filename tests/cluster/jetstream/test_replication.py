@@ -14,6 +14,7 @@ from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 CONSUMER_NOT_FOUND = 10014
 
@@ -76,8 +77,9 @@ async def test_cluster_accepts_a_repeated_create_of_an_ephemeral_consumer(tmp_pa
             await js.api("CONSUMER.CREATE.S.C", stream_name="S", action="create", config={"name": "C"})
 
 
-async def test_replica_catches_up_after_disk_loss(tmp_path: Path) -> None:
-    async with jetstream_cluster(tmp_path) as cluster:
+@simulated
+async def test_replica_catches_up_after_disk_loss() -> None:
+    async with simulated_cluster() as cluster:
         async with cluster.client("n1") as js:
             created = await js.create_stream("KEPT", num_replicas=3)
             for number in range(20):

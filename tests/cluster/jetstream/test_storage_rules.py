@@ -4,8 +4,9 @@ import pytest
 
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JETSTREAM, jetstream_client
-from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.servers import ServerKind, running_server
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 
 @pytest.mark.parametrize(("storage", "overhead"), [("file", 30), ("memory", 16)])
@@ -46,9 +47,10 @@ async def test_update_cannot_reserve_more_than_a_peer_has(fleet, storage, err_co
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_enabling_ttls_expires_what_a_mirror_already_holds(tmp_path, restarts):
+@simulated
+async def test_enabling_ttls_expires_what_a_mirror_already_holds(restarts):
     mirror = {"name": "COPY", "mirror": {"name": "S"}, "num_replicas": 3, "deny_delete": True}
-    async with jetstream_cluster(tmp_path) as cluster:
+    async with simulated_cluster() as cluster:
         async with cluster.client("n1") as js:
             await js.create_stream("S", allow_msg_ttl=True)
             await js.api("STREAM.CREATE.COPY", **mirror)

@@ -17,7 +17,7 @@ from tests.kit.raw_client import Message, RawClient, parse_message, raw_client
 TIMEOUT_S = 0.8
 READ_TIMEOUT_S = 5.0
 RECONNECT_S = 0.1
-_CONNECTION_ERRORS = (OSError, AssertionError, trio.TooSlowError)
+CONNECTION_ERRORS = (OSError, AssertionError, trio.TooSlowError)
 """The raw client reports a closed or silent connection with an assertion."""
 
 
@@ -46,7 +46,7 @@ class Client:
         """Stay connected and record the answers, until cancelled."""
         async for _ in every(RECONNECT_S):
             if server := self._cluster.servers.get(self._node):
-                with suppress(*_CONNECTION_ERRORS):
+                with suppress(*CONNECTION_ERRORS):
                     async with raw_client(server) as raw:
                         await self._receive(await raw.connect(headers=True, no_responders=True))
 
@@ -98,7 +98,7 @@ class Client:
     async def read(self, stream: Stream) -> bool:
         """Read a whole stream with one direct get on a new connection. Return whether the read was complete."""
         began_at, numbers = self._recorder.now(), set()
-        with suppress(*_CONNECTION_ERRORS), trio.fail_after(READ_TIMEOUT_S):
+        with suppress(*CONNECTION_ERRORS), trio.fail_after(READ_TIMEOUT_S):
             async with self._cluster.client(self._node) as js:
                 await js.send(f"$JS.API.DIRECT.GET.{stream.name}", json.dumps({"seq": 1, "batch": 10**6}).encode())
                 while (message := await js.client.expect_message()).payload:

@@ -6,6 +6,7 @@ Times are seconds since the start of the run, on the test's monotonic clock.
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
@@ -19,6 +20,8 @@ class Stream:
     name: str
     host: str = ""
     per_subject: int = 0
+    overrides: Mapping[str, object] = field(default_factory=dict, compare=False)
+    """Fields that replace those of its usual configuration."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +37,8 @@ class Publish:
     """A publish or a key-value put. Its payload is the number of its request, so each repeat is a new message."""
 
     subject: str
+    padding: int = field(default=0, compare=False, repr=False)
+    """So many spaces follow the number."""
 
 
 @dataclass(frozen=True)

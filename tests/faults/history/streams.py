@@ -38,8 +38,8 @@ def encode(request: Request) -> Encoded:
         return Encoded(f"$JS.API.STREAM.{name}.{request.stream.name}", json.dumps(body) if body else "")
 
     match request.operation:
-        case Publish(subject=subject):
-            return Encoded(subject, str(request.number))
+        case Publish(subject=subject, padding=padding):
+            return Encoded(subject, f"{request.number}{' ' * padding}")
         case Purge(subject=subject):
             return call("PURGE", {"filter": subject} if subject else {})
         case DeleteMessage(seq=seq):
@@ -63,4 +63,5 @@ def _config(stream: Stream) -> dict[str, Any]:
         "allow_direct": True,
         "metadata": {"natsfleet.stale_reads": "deny"},
         **({"placement": {"tags": [TAGS[stream.host]]}} if stream.host else {"num_replicas": 3}),
+        **stream.overrides,
     }

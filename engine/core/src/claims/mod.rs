@@ -410,6 +410,11 @@ impl Claims {
         Released { placeholders: placeholders.flatten().collect(), messages, groups: vec![key] }
     }
 
+    /// Returns whether a message waits, or a connection's next one would have to wait for a receipt.
+    pub(crate) fn is_holding(&self) -> bool {
+        self.senders.has_waiting() || !self.senders.is_empty()
+    }
+
     /// Returns whether a message waits, or may still have to wait for a successor of this node's jetstream_node.
     pub(crate) fn has_unforwarded(&self) -> bool {
         let is_local = |suspension: &Suspension| suspension.former.kind == ConnKind::JetStream;

@@ -16,7 +16,6 @@ const TOTAL_BYTES: u64 = 256 << 20;
 const BLOCK_BYTES: u64 = 4096;
 /// A power cut keeps or loses each sector as a whole.
 const SECTOR_BYTES: usize = 512;
-const LATENCY_NS: u64 = 200_000;
 const ENOSPC: i32 = 28;
 
 /// A file that has changed since its last fsync.
@@ -44,8 +43,8 @@ fn count_used_bytes(path: &Path) -> u64 {
 }
 
 impl Disk {
-    pub(super) fn new(directory: PathBuf) -> Self {
-        Self { directory, latency_ns: LATENCY_NS, quota_bytes: None, unsynced: Vec::new() }
+    pub(super) fn new(directory: PathBuf, latency_ns: u64) -> Self {
+        Self { directory, latency_ns, quota_bytes: None, unsynced: Vec::new() }
     }
 
     pub(super) fn fill(&mut self, free_bytes: Option<u64>) {

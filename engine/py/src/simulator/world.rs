@@ -6,19 +6,24 @@ use std::fs::File;
 use std::io;
 use std::os::fd::RawFd;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use natsfleet_core::collections::hash::Rng;
 use natsfleet_driver::host::{DiskSize, FileChange, NextTurn, Simulator, Turns};
 use natsfleet_driver::steps::SharedThread;
-use natsfleet_driver::sys::{lock, Waker};
+use natsfleet_driver::sys::{lock, Poll, Waker};
 
 use super::disk::Disk;
+use super::network::Network;
+use super::scheduling::Actor;
 
 /// The time of an iteration of a thread that its own process waits for.
 const JOINED_TURN_NS: u64 = 10_000;
+/// The time between two turns of a thread that is busy.
+const BUSY_PAUSE_NS: u64 = 20_000;
+/// This exceeds the number of threads and routes, so that one call of `epoll_wait` reports all of them.
+const POLL_BATCH: usize = 1024;
 
 static WORLD: Mutex<Option<World>> = Mutex::new(None);
 
@@ -44,11 +49,15 @@ struct Process {
     /// In the order in which they are due.
     tasks: Vec<Task>,
     task_queued: Arc<Waker>,
+    is_paused: bool,
 }
 
 struct Thread {
     process: usize,
-    input_fd: RawFd,
+    /// An fsync blocks the thread until then.
+    blocked_until_ns: u64,
+    /// `None` while it waits only for input.
+    due_ns: Option<u64>,
     /// `None` stands for the thread pools.
     kind: Option<SharedThread>,
     /// Empty during a turn, and once the thread has ended.
@@ -56,20 +65,24 @@ struct Thread {
 }
 
 pub(super) struct World {
-    rng: Rng,
+    pub rng: Rng,
+    pub poll: Poll,
+    pub network: Network,
     origin: Instant,
     epoch_ns: i64,
     pub machines: Vec<Machine>,
     processes: Vec<Process>,
     threads: Vec<Thread>,
     current: usize,
-    now_ns: u64,
+    pub now_ns: u64,
     is_in_turn: bool,
 }
 
-pub(super) fn create(seed: u64, epoch_ns: i64) {
+pub(super) fn create(seed: u64, epoch_ns: i64) -> io::Result<()> {
     *lock(&WORLD) = Some(World {
         rng: Rng::new(seed),
+        poll: Poll::new(POLL_BATCH)?,
+        network: Network::default(),
         origin: Instant::now(),
         epoch_ns,
         machines: Vec::new(),
@@ -79,6 +92,7 @@ pub(super) fn create(seed: u64, epoch_ns: i64) {
         now_ns: 0,
         is_in_turn: false,
     });
+    Ok(())
 }
 
 pub(super) fn with_world<T>(action: impl FnOnce(&mut World) -> T) -> T {
@@ -86,17 +100,27 @@ pub(super) fn with_world<T>(action: impl FnOnce(&mut World) -> T) -> T {
 }
 
 impl World {
-    pub(super) fn add_machine(&mut self, directory: PathBuf) -> usize {
-        self.machines.push(Machine { disk: Disk::new(directory), clock_offset_ns: 0, changes_until_power_cut: None });
+    pub(super) fn add_machine(&mut self, disk: Disk) -> usize {
+        self.machines.push(Machine { disk, clock_offset_ns: 0, changes_until_power_cut: None });
         self.machines.len() - 1
     }
 
     pub(super) fn add_process(&mut self, machine: usize) -> io::Result<usize> {
         let (number, task_queued) = (self.processes.len(), Arc::new(Waker::new()?));
-        let (input_fd, pools) = (task_queued.fd(), Box::new(Pools(Arc::clone(&task_queued))));
-        self.processes.push(Process { machine, clock_ns: 0, tasks: Vec::new(), task_queued });
-        self.threads.push(Thread { process: number, input_fd, kind: None, turns: Some(pools) });
+        self.add_thread(number, None, Box::new(Pools(Arc::clone(&task_queued))))?;
+        self.processes.push(Process { machine, clock_ns: 0, tasks: Vec::new(), task_queued, is_paused: false });
         Ok(number)
+    }
+
+    fn add_thread(&mut self, process: usize, kind: Option<SharedThread>, turns: Box<dyn Turns>) -> io::Result<usize> {
+        let number = self.threads.len();
+        self.poll.add(turns.input_fd(), Actor::Thread(number).to_token(), true, false)?;
+        self.threads.push(Thread { process, blocked_until_ns: 0, due_ns: Some(0), kind, turns: Some(turns) });
+        Ok(number)
+    }
+
+    pub(super) fn set_paused(&mut self, process: usize, is_paused: bool) {
+        self.processes[process].is_paused = is_paused;
     }
 
     pub(super) fn enter(&mut self, process: usize, now_ns: u64) {
@@ -104,9 +128,32 @@ impl World {
         self.process().clock_ns = self.process().clock_ns.max(now_ns);
     }
 
-    pub(super) fn list_threads(&self, process: usize) -> Vec<(usize, RawFd)> {
-        let own = self.threads.iter().enumerate().filter(|(_, thread)| thread.process == process);
-        own.map(|(number, thread)| (number, thread.input_fd)).collect()
+    pub(super) fn current_machine(&mut self) -> usize {
+        self.process().machine
+    }
+
+    pub(super) fn wake_thread(&mut self, thread: usize) {
+        self.threads[thread].due_ns = Some(0);
+    }
+
+    /// Returns the threads that need a turn, with its time.
+    pub(super) fn list_due_threads(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
+        self.threads.iter().enumerate().filter_map(|(number, thread)| {
+            let may_run = |_: &u64| thread.turns.is_some() && !self.processes[thread.process].is_paused;
+            Some((Actor::Thread(number), thread.due_ns.filter(may_run)?.max(thread.blocked_until_ns)))
+        })
+    }
+
+    /// Only the stream worker waits for the fsyncs that have moved the clock of its process ahead.
+    fn plan_turn(&mut self, number: usize, next: NextTurn) {
+        let (clock_ns, thread) = (self.process().clock_ns, &mut self.threads[number]);
+        let is_worker = matches!(thread.kind, Some(SharedThread::StreamWorker));
+        thread.blocked_until_ns = if is_worker { clock_ns } else { self.now_ns };
+        thread.due_ns = match next {
+            NextTurn::After(Duration::ZERO) => Some(thread.blocked_until_ns + BUSY_PAUSE_NS),
+            NextTurn::After(timeout) => Some(thread.blocked_until_ns.saturating_add(timeout.as_nanos() as u64)),
+            NextTurn::OnInput | NextTurn::Never => None,
+        };
     }
 
     pub(super) fn cut_power(&mut self, machine: usize) -> io::Result<usize> {
@@ -164,28 +211,31 @@ impl Turns for Pools {
 fn run_turn(thread: usize) -> std::thread::Result<NextTurn> {
     let Some(mut turns) = with_world(|world| world.threads[thread].turns.take()) else { return Ok(NextTurn::Never) };
     let next = catch_unwind(AssertUnwindSafe(|| turns.take_turn()));
-    if !matches!(next, Ok(NextTurn::Never)) {
-        with_world(|world| world.threads[thread].turns = Some(turns));
+    match next {
+        Ok(NextTurn::Never) => with_world(|world| forget_input(&world.poll, &*turns)),
+        _ => with_world(|world| world.threads[thread].turns = Some(turns)),
     }
     next
 }
 
-/// Returns for how long the disk still blocks the thread, and when it needs its next turn.
-pub(super) fn take_turn(thread: usize) -> Result<(u64, NextTurn), PowerCut> {
-    with_world(|world| world.is_in_turn = true);
-    let next = run_turn(thread);
-    let blocked_ns = with_world(|world| {
-        world.is_in_turn = false;
-        match world.threads[thread].kind {
-            Some(SharedThread::StreamWorker) => world.process().clock_ns - world.now_ns,
-            _ => 0,
-        }
+fn forget_input(poll: &Poll, turns: &dyn Turns) {
+    poll.remove(turns.input_fd()).expect("a running thread's input is registered");
+}
+
+/// Runs one iteration of a thread, and notes when it needs the next one.
+pub(super) fn take_turn(thread: usize) -> Result<(), PowerCut> {
+    with_world(|world| {
+        world.enter(world.threads[thread].process, world.now_ns);
+        world.is_in_turn = true;
     });
+    let next = run_turn(thread);
+    with_world(|world| world.is_in_turn = false);
     match next {
-        Ok(next) => Ok((blocked_ns, next)),
-        Err(payload) if payload.is::<PowerCut>() => Err(PowerCut),
+        Ok(next) => with_world(|world| world.plan_turn(thread, next)),
+        Err(payload) if payload.is::<PowerCut>() => return Err(PowerCut),
         Err(payload) => resume_unwind(payload),
     }
+    Ok(())
 }
 
 /// A killed process runs no destructors. Only its sockets must close.
@@ -194,7 +244,8 @@ pub(super) fn kill(process: usize) {
         std::mem::forget(std::mem::take(&mut world.processes[process].tasks));
         let own = world.threads.iter_mut().filter(|thread| thread.process == process);
         let (with_sockets, others): (Vec<_>, Vec<_>) = own
-            .map(|thread| (thread.kind, thread.turns.take()))
+            .filter_map(|thread| Some((thread.kind, thread.turns.take()?)))
+            .inspect(|(_, turns)| forget_input(&world.poll, &**turns))
             .partition(|(kind, _)| matches!(kind, Some(SharedThread::Forwarding)));
         std::mem::forget(others);
         with_sockets
@@ -223,11 +274,7 @@ impl Simulator for Machines {
     }
 
     fn start_thread(&self, kind: SharedThread, turns: Box<dyn Turns>) -> usize {
-        let input_fd = turns.input_fd();
-        with_world(|world| {
-            world.threads.push(Thread { process: world.current, input_fd, kind: Some(kind), turns: Some(turns) });
-            world.threads.len() - 1
-        })
+        with_world(|world| world.add_thread(world.current, Some(kind), turns)).expect("epoll accepts a thread's input")
     }
 
     fn join(&self, thread: usize) {

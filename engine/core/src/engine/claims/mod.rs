@@ -58,6 +58,11 @@ impl ClaimState {
 }
 
 impl Engine {
+    /// Returns whether messages wait for a leader or for its receipt. None does while all groups keep their leaders.
+    pub fn is_holding_messages(&self) -> bool {
+        self.claims.table.is_holding()
+    }
+
     /// Handles a subscription that is a claim, and forwards the messages that have waited for it.
     #[cold]
     pub(super) fn add_claim(&mut self, sub_id: u32) {

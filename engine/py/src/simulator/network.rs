@@ -1,0 +1,122 @@
+//! The routes between the simulated machines. The network delays their bytes, and holds them during a partition, as TCP
+//! does.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use natsfleet_core::collections::hash::Rng;
+use natsfleet_driver::sys::Poll;
+
+use super::scheduling::Actor;
+
+const LATENCY_NS: u64 = 300_000;
+/// The interval at which the network tries again to write to a receiver whose buffer is full.
+const RETRY_NS: u64 = 5_000_000;
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// The network's side of a machine's socket.
+#[derive(Clone)]
+pub(super) struct End {
+    pub machine: usize,
+    pub socket: Arc<UnixStream>,
+}
+
+/// One direction of a connection.
+struct Pipe {
+    sender: End,
+    receiver: End,
+    /// When the bytes that the sender has written arrive.
+    due_ns: Option<u64>,
+    unsent: Vec<u8>,
+    has_lost_output: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Network {
+    pipes: BTreeMap<usize, Pipe>,
+    pipes_created: usize,
+    /// The senders and receivers between which no bytes pass.
+    pub cuts: Vec<(usize, usize)>,
+    pub added_latency_ns: BTreeMap<usize, u64>,
+}
+
+impl Network {
+    pub(super) fn connect(&mut self, poll: &Poll, one: End, other: End) -> io::Result<()> {
+        for (sender, receiver) in [(one.clone(), other.clone()), (other, one)] {
+            sender.socket.set_nonblocking(true)?;
+            poll.add(sender.socket.as_raw_fd(), Actor::Pipe(self.pipes_created).to_token(), true, false)?;
+            let pipe = Pipe { sender, receiver, due_ns: None, unsent: Vec::new(), has_lost_output: false };
+            self.pipes.insert(self.pipes_created, pipe);
+            self.pipes_created += 1;
+        }
+        Ok(())
+    }
+
+    /// Closes the routes of a machine whose router has ended.
+    pub(super) fn close_connections(&mut self, machine: usize, loses_output: bool) -> io::Result<()> {
+        self.pipes.values_mut().filter(|pipe| pipe.sender.machine == machine).try_for_each(|pipe| {
+            pipe.has_lost_output |= loses_output;
+            pipe.sender.socket.shutdown(Shutdown::Both)
+        })
+    }
+
+    /// Draws when the sender's bytes arrive, unless earlier ones are on their way.
+    pub(super) fn on_input(&mut self, number: usize, rng: &mut Rng, now_ns: u64) {
+        let Some(pipe) = self.pipes.get_mut(&number).filter(|pipe| pipe.due_ns.is_none()) else { return };
+        let added = [pipe.sender.machine, pipe.receiver.machine].map(|machine| self.added_latency_ns.get(&machine));
+        let latency_ns = LATENCY_NS + added.into_iter().flatten().sum::<u64>();
+        pipe.due_ns = Some(now_ns + latency_ns * u64::from(50 + rng.below(100)) / 100);
+    }
+
+    /// Returns the pipes whose bytes are on their way, with their times of arrival.
+    pub(super) fn list_due(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
+        self.pipes.iter().filter_map(|(&number, pipe)| {
+            let is_open = |_: &u64| !self.cuts.contains(&(pipe.sender.machine, pipe.receiver.machine));
+            Some((Actor::Pipe(number), pipe.due_ns.filter(is_open)?))
+        })
+    }
+
+    /// Passes on the sender's bytes, and then its close.
+    pub(super) fn carry(&mut self, poll: &Poll, number: usize, now_ns: u64) -> io::Result<()> {
+        let Some(pipe) = self.pipes.get_mut(&number) else { return Ok(()) };
+        match pipe.carry() {
+            Ok(true) => pipe.due_ns = (!pipe.unsent.is_empty()).then_some(now_ns + RETRY_NS),
+            Err(error) if !matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
+                return Err(error);
+            }
+            Ok(false) | Err(_) => {
+                poll.remove(pipe.sender.socket.as_raw_fd())?;
+                pipe.receiver.socket.shutdown(Shutdown::Write)?;
+                pipe.sender.socket.shutdown(Shutdown::Read)?;
+                self.pipes.remove(&number);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Pipe {
+    /// Returns false if the sender has closed the connection, and all its bytes have arrived.
+    fn carry(&mut self) -> io::Result<bool> {
+        if self.has_lost_output {
+            return Ok(false);
+        }
+        if self.unsent.is_empty() {
+            match (&*self.sender.socket).take(CHUNK_BYTES).read_to_end(&mut self.unsent) {
+                Ok(0) => return Ok(false),
+                Err(error) if error.kind() != ErrorKind::WouldBlock && self.unsent.is_empty() => return Err(error),
+                _ => {}
+            }
+        }
+        match (&*self.receiver.socket).write(&self.unsent) {
+            Ok(written) => drop(self.unsent.drain(..written)),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,39 @@
+"""Looks inside the nodes of a cluster that has recovered. Each function describes what is still left, if anything."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+
+from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from tests.simulator.cluster import Cluster
+from tests.simulator.machines import MACHINES
+
+
+def count_tasks(cluster: Cluster) -> Counter[str]:
+    roles = (node.roles[JETSTREAM_ROLE] for node in cluster.servers.values())
+    return Counter(task.name for role in roles for task in role.process.tasks)
+
+
+def find_held_messages(cluster: Cluster) -> str:
+    """This also checks the invariants of each routing core."""
+    for node in cluster.servers.values():
+        for name in (ROUTER_ROLE, JETSTREAM_ROLE):
+            if problem := MACHINES.check_routing(node.roles[name].engine):
+                return f"in the {name} of {node.name}, {problem}"
+    return ""
+
+
+def find_meta_difference(cluster: Cluster) -> str:
+    states = {name: json.loads(node.jetstream.meta.machine.snapshot()) for name, node in cluster.servers.items()}
+    (first_name, first), *others = states.items()
+    return next((f"{first_name}: {first}\n{name}: {state}" for name, state in others if state != first), "")
+
+
+def find_stray_replicas(cluster: Cluster) -> str:
+    for node in cluster.servers.values():
+        local_id, assignments = node.jetstream.leaders.local_id, node.jetstream.meta.machine.by_group
+        hosted = {str(group) for group, assignment in assignments.items() if local_id in assignment.hosts}
+        if stray := {path.name for path in node.directory.glob("jetstream/streams/*")} - hosted:
+            return f"{node.name} has the directories {sorted(stray)}"
+    return ""

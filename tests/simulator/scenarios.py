@@ -1,0 +1,113 @@
+"""Runs a test of a cluster in the simulator, where waiting for an election or a lease takes no real time.
+
+@simulated
+async def test_stream_outlives_a_node():
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        ...
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+
+from tests.kit.deployments import Deployment
+from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster, node_names
+from tests.kit.servers import ServerKind
+from tests.kit.warm_starts import import_roles
+from tests.simulator.isolation import simulate
+from tests.simulator.nodes import ROUTE_PORT, Node, Surroundings
+
+SEED_VARIABLE = "SIMULATOR_SEED"
+
+
+class _Scenario:
+    """The program of a simulation. Its process runs only this one."""
+
+    surroundings: Surroundings
+
+    def __init__(self, test: Callable[[], Awaitable[None]], surroundings: Surroundings) -> None:
+        self.play, _Scenario.surroundings = test, surroundings
+
+    def finish(self) -> list[str]:
+        return []
+
+
+def simulated(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """The test can take parameters, but no fixture that runs a server or a task."""
+
+    def run(**parameters: Any) -> None:
+        import_roles()
+        program = functools.partial(_Scenario, functools.partial(test, **parameters))
+        outcome = simulate(int(os.environ.get(SEED_VARIABLE, 1)), program)
+        print(outcome.log)
+        if outcome.failures:
+            pytest.fail("\n".join(outcome.failures), pytrace=False)
+
+    return functools.wraps(test)(run)
+
+
+class _Machines(Deployment):
+    def __init__(self, surroundings: Surroundings, count: int) -> None:
+        super().__init__(ServerKind.NATSFLEET, surroundings.directory)
+        self.nodes = {name: Node(name, surroundings) for name in node_names(count)}
+
+    def __getitem__(self, name: str) -> Node:
+        return self.servers[name]
+
+    def start(self, name: str, config: str, **_options: Any) -> None:
+        self.kill(name)
+        self.servers[name] = node = self.nodes[name]
+        node.configure(config)
+        node.start()
+
+    def kill(self, name: str) -> None:
+        if node := self.servers.pop(name, None):
+            node.kill()
+
+
+class SimulatedCluster(JetStreamCluster):
+    """Its nodes have no supervisor and no monitoring port, so they take no signals and no HTTP requests."""
+
+    def __init__(self, surroundings: Surroundings, count: int, settings: ClusterSettings) -> None:
+        super().__init__(machines := _Machines(surroundings, count), count, settings=settings)
+        self.routes = {name: f"{node.host}:{ROUTE_PORT}" for name, node in machines.nodes.items()}
+
+    async def wait_listening(self, *names: str) -> None:
+        nodes = [self.fleet[name] for name in names or self.fleet.servers]
+        await eventually(lambda: all(node.is_ready for node in nodes), what="the nodes to accept clients")
+
+    async def kill(self, *names: str) -> None:
+        for name in names:
+            self.fleet.kill(name)
+        await trio.lowlevel.checkpoint()
+
+    async def stop(self, *names: str) -> None:
+        for name in names:
+            await self.wait_listening(name)
+            assert await self.fleet.servers.pop(name).stop(), f"{name} has outlasted its grace period"
+
+    def pause(self, *names: str) -> None:
+        for name in names:
+            for role in self.fleet[name].roles.values():
+                role.process.pause()
+
+    def resume(self, *names: str) -> None:
+        for name in names:
+            for role in self.fleet[name].roles.values():
+                role.process.resume()
+
+
+@asynccontextmanager
+async def simulated_cluster(*, count: int = 3, **settings: Any) -> AsyncIterator[SimulatedCluster]:
+    """Like `jetstream_cluster`, for a test that is `simulated`."""
+    cluster = SimulatedCluster(_Scenario.surroundings, count, ClusterSettings(**settings))
+    await cluster.start().wait_ready()
+    yield cluster
