@@ -83,6 +83,10 @@ class Node:
         self._lines: list[str] = []
 
     @property
+    def server_id(self) -> str:
+        return self._identity.server_id
+
+    @property
     def is_ready(self) -> bool:
         return ROUTER_ROLE in self.roles and self.roles[ROUTER_ROLE].is_ready
 

@@ -31,8 +31,7 @@ class LeaderTracker:
         self.local_id = local_id
         self.elections_won = 0
         self._leaders: dict[int, tuple[int, int]] = {}
-        self._offline: dict[int, set[int]] = {}
-        """The unreachable nodes, each with the groups that have elected it since."""
+        self._offline: set[int] = set()
         self._step_downs: dict[int, int] = {}
         """Their times, oldest first. An entry outlives the replica, because earlier requests may still be queued."""
         self._terms: dict[int, int] = {}
@@ -46,7 +45,6 @@ class LeaderTracker:
         previous = self._leaders.get(group, (0, 0))[0]
         if previous != leader or is_reelected:
             self._leaders[group] = leader, time.time_ns()
-            self._offline.get(leader, set()).add(group)
             self.elections_won += leader == self.local_id and term > 1
             if previous == self.local_id:
                 self._record_step_down(group)
@@ -70,17 +68,15 @@ class LeaderTracker:
 
     def mark_offline(self, node_id: int) -> None:
         """Treat the groups led by an unreachable node as leaderless until it returns or they elect another leader."""
-        self._offline[node_id] = set()
+        self._offline.add(node_id)
         self._on_change(META)
 
-    def mark_online(self, node_id: int, *, restarted: bool) -> None:
-        """Mark a node as reachable. If it `restarted`, it leads no group until it is elected again."""
-        if (elected := self._offline.pop(node_id, None)) is None:
-            return
-        for group, (leader, _) in self._leaders.items():
-            if restarted and leader == node_id and group not in elected:
-                self._leaders[group] = 0, 0
-            self._signals.notify(group)
+    def mark_online(self, node_id: int) -> None:
+        """Mark a node as reachable. If it has restarted, Raft reports that the groups which it led have no leader."""
+        if node_id in self._offline:
+            self._offline.remove(node_id)
+            for group in self._leaders:
+                self._signals.notify(group)
 
     def leader_of(self, group: int) -> int:
         """Return the ID of the group's leader, or 0 if none is known or it is unreachable."""

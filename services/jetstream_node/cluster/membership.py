@@ -139,9 +139,7 @@ class Membership:
         if announcement.home == self.local.home and self.is_online(announcement.node_id):
             if not was_online:
                 self._online_since_ns[announcement.node_id] = time.monotonic_ns()
-            self._leaders.mark_online(
-                announcement.node_id, restarted=before is not None and before.incarnation != announcement.incarnation
-            )
+            self._leaders.mark_online(announcement.node_id)
 
     def _watch(self, node_id: int) -> None:
         """Detect a failure early: interest in a peer's Raft subject ends with its process or its route."""

@@ -8,11 +8,13 @@ from pathlib import Path
 import pytest
 import trio
 
+from services.shared.process.role_plan import JETSTREAM_ROLE
 from tests.cluster.jetstream.test_placement import ACCOUNTS
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 from tests.kit.raw_client import raw_client
 from tests.kit.system_client import system_client
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 CHANGES = 30
 REQUESTS = 5
@@ -107,3 +109,28 @@ async def test_survivors_log_the_new_meta_leader(tmp_path, server_kind):
 
         await cluster.kill(await eventually(agreed_leader, within_s=CONVERGE_TIMEOUT_S))
         assert await eventually(agreed_leader, within_s=CONVERGE_TIMEOUT_S) in cluster.servers
+
+
+@simulated
+async def test_node_that_was_paused_follows_a_leader_that_has_restarted_meanwhile():
+    """The stream worker reports the election, and the router the restart. The node may hear of them in either order."""
+    async with simulated_cluster(more=ACCOUNTS) as cluster, system_client(cluster.servers["n1"]) as system:
+        health = f"$SYS.REQ.SERVER.{cluster.servers['n2'].server_id}.HEALTHZ"
+
+        async def is_led_by_n3():
+            request = system.request_with_retry("$JS.API.META.LEADER.STEPDOWN", b'{"placement": {"preferred": "n3"}}')
+            return "already leader" in (await request).get("error", {}).get("description", "")
+
+        async def is_healthy():
+            return (await system.request(health))["data"]["status"] == "ok"
+
+        await cluster.wait_for_all_peers()
+        await eventually(is_healthy)
+        for _ in range(6):
+            cluster.servers["n2"].roles[JETSTREAM_ROLE].process.pause()
+            await cluster.kill("n3")
+            await cluster.start("n3")
+            await eventually(is_led_by_n3, within_s=30)
+            cluster.resume("n2")
+            await pace(1, why="n2 works through the events that have piled up")
+            assert await is_healthy()

@@ -16,27 +16,7 @@ async def test_offline_node_is_not_leader() -> None:
     leaders.update(7, 2, term=1)
     leaders.mark_offline(2)
     assert leaders.leader_of(7) == 0
-    leaders.mark_online(2, restarted=False)
-    assert leaders.leader_of(7) == 2
-
-
-async def test_restarted_node_must_be_reelected() -> None:
-    leaders = LeaderTracker(1)
-    leaders.update(7, 2, term=1)
-    leaders.update(8, 2, term=1)
-    leaders.mark_offline(2)
-    leaders.update(8, 0, term=1)
-    leaders.update(8, 2, term=1)
-    leaders.mark_online(2, restarted=True)
-    assert (leaders.leader_of(7), leaders.leader_of(8)) == (0, 2)
-
-
-async def test_restarted_node_leads_if_it_has_won_a_new_term() -> None:
-    leaders = LeaderTracker(1)
-    leaders.update(7, 2, term=1)
-    leaders.mark_offline(2)
-    leaders.update(7, 2, term=2)
-    leaders.mark_online(2, restarted=True)
+    leaders.mark_online(2)
     assert leaders.leader_of(7) == 2
 
 
