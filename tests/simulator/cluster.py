@@ -39,6 +39,7 @@ class Cluster:
         self.nursery = surroundings.nursery
         self.streams = {stream.name: configure(stream, script.settings) for stream in script.streams}
         self.servers = {name: Node(name, surroundings) for name in node_names(script.nodes)}
+        self._keys = {ENCRYPTED_NODE: "key: first, "} if Setting.ENCRYPTION in script.settings else {}
         for node in self.servers.values():
             node.configure(self._write_config(node))
         if Setting.FREQUENT_CHECKPOINTS in script.settings:
@@ -50,20 +51,29 @@ class Cluster:
 
         routes = ", ".join(f'"nats://{each.host}:{ROUTE_PORT}"' for each in self.servers.values())
         tags = ", ".join(name if name == node.name else f"not-{name}" for name in self.servers)
-        key = choose(Setting.ENCRYPTION, f"key: {node.name}") if node.name == ENCRYPTED_NODE else ""
         interval = choose(Setting.NODE_INTERVAL, f'sync_interval: "{SYNC_INTERVAL_S}s"')
         pool = choose(Setting.ONE_ROUTE, "pool_size: 1")
         return f"""
             server_tags: [{tags}]
-            jetstream {{ {key}{interval}store_dir: "{node.directory}" }}
+            jetstream {{ {self._keys.get(node.name, "")}{interval}store_dir: "{node.directory}" }}
             cluster {{ {FAST_PING_CONFIG}{pool}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
             fleet {{ stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}
             accounts {{
                 {ACCOUNT} {{ jetstream: enabled, users: [{{user: app, password: app}}] }}
-                {TENANT_ACCOUNT} {{ jetstream: enabled, users: [{{user: {TENANT_USER}, password: {TENANT_USER}}}] }}
+                {TENANT_ACCOUNT} {{
+                    jetstream {{ max_file: 40MB, max_mem: 20MB }}
+                    users: [{{user: {TENANT_USER}, password: {TENANT_USER}}}]
+                }}
                 SYS {{ users: [{{user: sys, password: sys}}] }}
             }}
             system_account: SYS, no_auth_user: app"""
+
+    def change_key(self, node: Node) -> None:
+        """The node uses the new key from its next start on."""
+        if "second" in (earlier := self._keys.get(node.name, "")):
+            raise LeftOutError("the node may still need the key before its present one")
+        self._keys[node.name] = f"key: second, {earlier and 'prev_'}{earlier}"
+        node.configure(self._write_config(node))
 
     def build_config(self, stream: Stream) -> dict[str, Any]:
         return {"name": stream.name, "num_replicas": 3, "allow_direct": True, **stream.overrides}

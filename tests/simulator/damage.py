@@ -5,21 +5,32 @@ from __future__ import annotations
 import os
 import random
 import re
+import shutil
 from pathlib import Path
 
-DAMAGED = "has a damaged file"
+from tests.simulator.log import Log
+from tests.simulator.nodes import Node
+
+_DAMAGED = "has a damaged file"
 _REPAIRABLE = re.compile(r"JetStream (found a fault|repaired) .*")
 _FATAL = re.compile(r"JetStream (replicas of|stopped its replica|.* that no replica can read).*")
 
 
-def damage_file(directory: Path, rng: random.Random) -> str:
-    """Flip a bit, truncate or delete a file, which is a block in half of the cases. Return what was done."""
+def damage_file(node: Node, rng: random.Random, log: Log) -> None:
+    """Flip a bit in a file, truncate it, or delete it or its stream's directory. Half of the files are blocks."""
+    log.write(node.name, f"{_DAMAGED}: {_harm(node.directory, rng)}")
+
+
+def _harm(directory: Path, rng: random.Random) -> str:
     files = sorted(path for path in directory.rglob("*") if path.is_file() and path.name != "reserve")
     blocks = [path for path in files if path.suffix in (".blk", ".s2")]
     path = rng.choice(blocks if blocks and rng.random() < 0.5 else files)
     content = bytearray(path.read_bytes())
     # The end of a segment of the WAL is only zeros.
-    offset, harm = rng.randrange(len(content.rstrip(b"\0")) or 1), rng.randrange(4)
+    offset, harm = rng.randrange(len(content.rstrip(b"\0")) or 1), rng.randrange(5)
+    if harm == 4 and path.parent.parent.name == "streams":
+        shutil.rmtree(path.parent)
+        return f"{path.parent} is deleted"
     if harm == 0 or not content:
         path.unlink()
         return f"{path} is deleted"
@@ -33,5 +44,5 @@ def damage_file(directory: Path, rng: random.Random) -> str:
 
 def list_unexplained_damage(log: str) -> list[str]:
     """Only one node ever has a damaged file, so the others can repair it."""
-    report = _FATAL.search(log) or _REPAIRABLE.search(log.partition(DAMAGED)[0])
+    report = _FATAL.search(log) or _REPAIRABLE.search(log.partition(_DAMAGED)[0])
     return [f"a node has reported damage that no fault explains\n{report[0]}"] if report else []

@@ -14,7 +14,7 @@ from tests.faults.history.clients import Recorder
 from tests.faults.history.records import Fault, FaultKind
 from tests.kit.eventually import pace
 from tests.simulator.cluster import Cluster
-from tests.simulator.damage import DAMAGED, damage_file
+from tests.simulator.damage import damage_file
 from tests.simulator.machines import MACHINES
 from tests.simulator.marks import LeftOutError, action
 from tests.simulator.nodes import ROLE_NAMES, Node
@@ -52,10 +52,22 @@ class Faults:
     @action
     async def stop(self, node: Node, seconds: float) -> None:
         with self._affect(f"the processes of {node.name}"):
-            if not await node.stop():
-                self._waivers.on_crash(node.name, has_lost_power=False)
+            await self._stop(node)
             await _last(seconds)
             node.start()
+
+    @action
+    async def change_key(self, node: Node, seconds: float) -> None:
+        """Restart a node with a new encryption key, or with its first one."""
+        with self._affect(f"the processes of {node.name}"):
+            self._cluster.change_key(node)
+            await self._stop(node)
+            await _last(seconds)
+            node.start()
+
+    async def _stop(self, node: Node) -> None:
+        if not await node.stop():
+            self._waivers.on_crash(node.name, has_lost_power=False)
 
     @action
     async def pause(self, node: Node, seconds: float) -> None:
@@ -148,12 +160,16 @@ class Faults:
     async def damage(self, node: Node, variant: int, seconds: float) -> None:
         """Stop a node, so that it writes its blocks, and damage one of its files. `variant` draws the file and the harm."""
         with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
-            self._waivers.on_wipe(node.name)
-            self._waivers.has_damaged = True
+            self._waivers.on_damage(node.name)
             await node.stop()
-            self._cluster.log.write(node.name, f"{DAMAGED}: {damage_file(node.directory, random.Random(variant))}")
+            damage_file(node, random.Random(variant), self._cluster.log)
             await _last(seconds)
             node.start()
+
+    @action
+    async def damage_running(self, node: Node, variant: int) -> None:
+        self._waivers.on_damage(node.name)
+        damage_file(node, random.Random(variant), self._cluster.log)
 
     @action
     async def slow_disk(self, node: Node, latency_s: float, seconds: float) -> None:

@@ -1,12 +1,18 @@
-"""Operators change leaders and peers. `via` is the operator's node."""
+"""Operators change leaders and peers, and watch the cluster. `via` is the operator's node."""
 
 from __future__ import annotations
 
-from tests.simulator.cluster import Cluster
+from tests.simulator.cluster import ACCOUNT, Cluster
 from tests.simulator.marks import LeftOutError, action
 from tests.simulator.nodes import Node
 from tests.simulator.streams import BACKUP, Replicated
 from tests.simulator.waivers import Waivers
+
+_REPORTS = {
+    "JSZ": dict.fromkeys(("accounts", "streams", "consumer", "config", "raft"), True),
+    "RAFTZ": {"account": ACCOUNT},
+    "HEALTHZ": {"details": True},
+}
 
 
 class Placement:
@@ -35,6 +41,12 @@ class Placement:
             raise LeftOutError("the stream could resume from an empty replica")
         self._waivers.on_replicas_given_up(stream)
         await self._cluster.change(via.name, f"STREAM.PEER.REMOVE.{stream.name}", {"peer": peer.name})
+
+    @action
+    async def monitor(self, via: Node) -> None:
+        """Ask all nodes for their reports, and read the first answer."""
+        for endpoint, options in _REPORTS.items():
+            await self._cluster.request(via.name, f"$SYS.REQ.SERVER.PING.{endpoint}", options, user="sys")
 
     @action
     async def cancel_move(self, stream: Replicated, via: Node) -> None:

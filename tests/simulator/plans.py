@@ -19,7 +19,7 @@ GAPS_S = (0.003, 0.03, 0.3, 1, 3)
 """The distance between two steps lies between one round trip and one election."""
 _SETTING_ODDS = {Setting.ONE_ROUTE: 0.8, Setting.FREQUENT_CHECKPOINTS: 0.4, Setting.ENCRYPTION: 0.3}
 _OTHER_SETTING_ODDS = 0.12
-_LOSSES_OF_A_NODE = ("wipe", "damage", "remove-node")
+_LOSSES_OF_A_NODE = ("wipe", "damage", "damage-running", "remove-node")
 """These come directly after a check, when every replicated stream has two other copies."""
 _WEIGHTS = {
     "restore": 6,
@@ -28,7 +28,7 @@ _WEIGHTS = {
     "cancel-move": 3,
     "move": 2,
     "purge": 2,
-    "use-api": 0.7,
+    "use-api": 1.5,
     "publish-large": 0.7,
 }
 """How often a round uses a change, compared with one that is not listed."""
@@ -62,7 +62,7 @@ class _Planner:
 
     def draw_round(self) -> list[Step]:
         rng, script = self._rng, self._script
-        if rng.random() < 0.18:
+        if rng.random() < 0.2:
             spare = [name for name in node_names(script.nodes) if all(each.host != name for each in script.streams)]
             action = rng.choice(_LOSSES_OF_A_NODE)
             numbers = (self._draw_number(each.name) for each in ACTIONS[action].parameters[1:])

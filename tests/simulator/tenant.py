@@ -28,7 +28,7 @@ LARGE_BYTES = 900_000
 _STREAM_FEATURES: list[dict[str, Any]] = [
     {"retention": "workqueue"},
     {"retention": "interest"},
-    {"storage": "memory"},
+    *[{"storage": "memory"}] * 4,
     {"compression": "s2"},
     {"max_msgs": 5},
     {"max_bytes": 3 << 20},
@@ -52,7 +52,7 @@ _CONSUMER_FEATURES: list[dict[str, Any]] = [
     {"durable_name": None, "inactive_threshold": SECOND},
     {"durable_name": None, "mem_storage": True, "num_replicas": 1, "ack_policy": "none", "deliver_subject": "pushed"},
     {"max_deliver": 2, "backoff": [SECOND // 10]},
-    {"max_deliver": 1, "metadata": {"natsfleet.dead_letter.stream": "B"}},
+    *[{"max_deliver": 1, "metadata": {"natsfleet.dead_letter.stream": "B"}}] * 2,
     {"max_ack_pending": 2},
     {"priority_policy": "pinned_client", "priority_groups": ["g"], "priority_timeout": SECOND},
     {"metadata": {"natsfleet.order.key": "tokens:2"}},
@@ -74,8 +74,11 @@ class Tenant:
     async def use_api(self, via: Node, variant: int, count: int) -> None:
         """Create two streams and a consumer, and send so many further requests. `variant` is their seed."""
         self.is_used, rng = True, random.Random(variant)
-        requests = [*(_draw_stream(rng, "CREATE", name) for name in "AB"), _draw_consumer(rng, "A", "C1")]
+        creations = [_draw_stream(rng, name) for name in "AB"]
+        requests = [*creations, _draw_consumer(rng, "A", "C1")]
         for _ in range(count):
+            if rng.random() < 0.06:
+                requests.append(_draw_update(rng, rng.choice(creations).body))
             requests += rng.choice((_draw_publishes, _draw_publishes, _draw_call, _draw_consumer_call))(rng)
         with suppress(*CONNECTION_ERRORS):
             async with self._cluster.client(via.name, TENANT_USER) as js:
@@ -107,20 +110,26 @@ def _describe(message: Message) -> str:
     return message.header.decode().partition("\r")[0].removeprefix("NATS/1.0").strip() or "ok"
 
 
-def _draw_stream(rng: random.Random, call: str, name: str) -> _Request:
-    config = {"name": name, "subjects": [f"{name}.*"], "num_replicas": rng.choice((1, 3, 3, 3))}
+def _draw_stream(rng: random.Random, name: str) -> _Request:
+    config = {"name": name, "subjects": [f"{name}.*"], "num_replicas": rng.choice((1, 3, 3))}
     config |= dict.fromkeys(
         ("allow_direct", "allow_atomic", "allow_batched", "allow_msg_ttl", "allow_rollup_hdrs"), True
     )
     choices = [each for each in _STREAM_FEATURES if name != "A" or not each.keys() & {"mirror", "sources"}]
     for feature in rng.sample(choices, rng.randrange(3)):
         config |= feature
-    return _Request(f"$JS.API.STREAM.{call}.{name}", config)
+    return _Request(f"$JS.API.STREAM.CREATE.{name}", config)
+
+
+def _draw_update(rng: random.Random, config: dict[str, Any]) -> _Request:
+    scaled = {"num_replicas": 4 - config["num_replicas"]}
+    change = rng.choice((scaled, scaled, scaled, {"max_msgs": 3}, {"compression": "s2"}, {"sealed": True}))
+    return _Request(f"$JS.API.STREAM.UPDATE.{config['name']}", config | change)
 
 
 def _draw_consumer(rng: random.Random, stream: str, name: str) -> _Request:
     config = {"name": name, "durable_name": name, "ack_policy": "explicit", "ack_wait": SECOND // 2}
-    for feature in rng.sample(_CONSUMER_FEATURES, rng.randrange(2)):
+    for feature in rng.sample(_CONSUMER_FEATURES, rng.choice((0, 1, 1))):
         config |= feature
     return _Request(f"$JS.API.CONSUMER.CREATE.{stream}.{name}", {"stream_name": stream, "config": config})
 
@@ -137,6 +146,7 @@ def _draw_publishes(rng: random.Random) -> list[_Request]:
         *[()] * 4,
         (f"Nats-Msg-Id: {rng.randrange(5)}",),
         ("Nats-TTL: 1s",),
+        ("Nats-Trace-Dest: pushed",),
         ("Nats-Rollup: sub",),
         ("Nats-Incr: +1",),
         (f"Nats-Expected-Last-Sequence: {rng.randrange(5)}",),
@@ -162,8 +172,8 @@ def _draw_call(rng: random.Random) -> list[_Request]:
         (f"STREAM.SNAPSHOT.{stream}", {"deliver_subject": "pushed", "jsck": True}),
     ]
     requests = [[_Request(f"$JS.API.{call}", body)] for call, body in calls]
-    recreation = [_Request(f"$JS.API.STREAM.DELETE.{stream}"), _draw_stream(rng, "CREATE", stream)]
-    return rng.choice([*requests, recreation, [_draw_stream(rng, "UPDATE", stream)]])
+    recreation = [_Request(f"$JS.API.STREAM.DELETE.{stream}"), _draw_stream(rng, stream)]
+    return rng.choice([*requests, recreation])
 
 
 def _draw_consumer_call(rng: random.Random) -> list[_Request]:

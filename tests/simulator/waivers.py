@@ -24,7 +24,7 @@ class Waivers:
         self._cluster, self._settings, self._recorder = cluster, cluster.settings, recorder
         self.on_waived: Callable[[Stream, float], None] | None = None
         cluster.log.on_error = self._on_error
-        self.has_damaged = False
+        self._has_damaged = False
         """A damaged file may go unnoticed beyond the next check."""
         self.begin_round()
 
@@ -34,7 +34,7 @@ class Waivers:
         self._unreplicated: set[Stream] = set()
         self._forced: set[Stream] = set()
         self._resumed: set[Stream] = set()
-        self.has_wiped = self.has_damaged
+        self.has_wiped = self._has_damaged
 
     def on_fault(self) -> None:
         self._first_fault_at = min(self._first_fault_at, self._recorder.now())
@@ -50,6 +50,10 @@ class Waivers:
             raise LeftOutError("another node may lack its data")
         self.has_wiped = True
         self.on_crash(node, has_lost_power=True)
+
+    def on_damage(self, node: str) -> None:
+        self.on_wipe(node)
+        self._has_damaged = True
 
     def on_replicas_given_up(self, stream: Stream, *, is_unreplicated: bool = False) -> None:
         """Note a request that lets a stream without a quorum resume from the replicas that are online."""
