@@ -52,3 +52,31 @@ async def test_new_replicas_continue_from_a_snapshot() -> None:
     assert [letter.payload for letter in letters] == [b"job", b"job"]
     assert [letter.header.partition(b"Nats-Stream-Source: DEAD ")[2][:1] for letter in letters] == [b"2", b"3"]
     assert all(b"Natsfleet-Original-Scheduler: JOBS.plan\r\n" in letter.header for letter in letters)
+
+
+@simulated
+async def test_partial_snapshot_is_removed_when_the_next_leader_sends_its_log():
+    async with simulated_cluster(count=4) as cluster:
+        async with cluster.client("n1") as js:
+            await cluster.wait_for_all_peers()
+            info = (await js.create_stream("S", num_replicas=3))["cluster"]
+            for _ in range(20):
+                await js.publish("S.a", bytes(20_000))
+        leader = info["leader"]
+        [spare] = set(cluster.names) - {leader, *(replica["name"] for replica in info["replicas"])}
+        # A clean stop compacts the log, so only this node has to send a snapshot.
+        await cluster.stop(leader)
+        await cluster.start(leader)
+        await cluster.transfer_leadership("S", to=leader, via=spare)
+
+        def list_partial():
+            return list(cluster.store(spare).glob("jetstream/streams/*.incoming"))
+
+        async with cluster.client(spare) as js:
+            await js.send("$JS.API.STREAM.UPDATE.S", b'{"name": "S", "subjects": ["S.>"], "num_replicas": 4}')
+            await eventually(list_partial, poll_s=50e-6, within_s=1)
+            await cluster.kill(leader)
+            await cluster.wait_for_new_leader("S", via=spare, excluding=[leader])
+        await cluster.start(leader)
+        await cluster.wait_caught_up("S", via=spare, count=4)
+        await eventually(lambda: not list_partial(), what="the partial snapshot to be removed")

@@ -45,6 +45,12 @@ struct OutgoingSnapshot {
 /// What another thread makes of a chunk. After the last one, that is the opened stream.
 pub(crate) type Stored = Result<Option<Box<Stream<StreamFiles>>>, String>;
 
+struct IncomingSnapshot {
+    index: u64,
+    /// The staging directory.
+    files: BlockFiles,
+}
+
 /// A received chunk that is being stored.
 struct Storing {
     index: u64,
@@ -62,8 +68,7 @@ pub(crate) struct SnapshotTransfers {
     checkpointed: BTreeSet<u32>,
     /// Outgoing snapshots whose next chunk is being loaded from the disk.
     loading: BTreeSet<(u32, PeerId)>,
-    /// Staging files of incoming snapshots.
-    incoming: BTreeMap<u32, BlockFiles>,
+    incoming: BTreeMap<u32, IncomingSnapshot>,
     storing: BTreeMap<u32, Storing>,
     dirs: StreamDirs,
     exchange: Arc<Exchange>,
@@ -151,7 +156,20 @@ impl SnapshotTransfers {
                 Err(text) => self.reject(raft, group, &text),
             }
         }
+        self.remove_abandoned(raft);
         installed
+    }
+
+    /// Removes the files of the snapshots that Raft has given up between two chunks. Another leader may still have the
+    /// entries in its log, so no further snapshot would replace those files.
+    fn remove_abandoned(&mut self, raft: &Raft) {
+        self.incoming.retain(|&group, incoming| {
+            let is_needed = self.storing.contains_key(&group) || raft.needs_snapshot(group, incoming.index);
+            if !is_needed {
+                self.dirs.abort_snapshot(group);
+            }
+            is_needed
+        });
     }
 
     /// Returns when `advance` next has work.
@@ -281,9 +299,9 @@ impl SnapshotTransfers {
         let SnapshotChunk { index, number, last, data } = chunk;
         if number == 0 {
             let files = self.dirs.begin_snapshot(group).map_err(|error| error.to_string())?;
-            self.incoming.insert(group, files);
+            self.incoming.insert(group, IncomingSnapshot { index, files });
         }
-        let files = self.incoming.get(&group).ok_or("first chunk is missing")?;
+        let files = &self.incoming.get(&group).ok_or("first chunk is missing")?.files;
         let exchange = Arc::clone(&self.exchange);
         let wake = move || exchange.wake_worker();
         let result = if last {
