@@ -7,6 +7,7 @@ import hashlib
 import itertools
 import multiprocessing
 import os
+import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -18,8 +19,16 @@ from tests.simulator.plans import draw_script
 from tests.simulator.runs import Result, run_script
 from tests.simulator.scripts import Script, parse_script
 from tests.simulator.shrinking import shrink
+from tests.simulator.workload import LEFT_OUT
 
 COMMAND = ".venv/bin/python -m tests.simulator"
+ARGUMENTS = """\
+  VIA           the node to which the client connects
+  PEER          the node that is to lose its replica
+  AVOIDED       a node that the stream's new placement excludes
+  SECONDS       how long the fault lasts
+  FILE_CHANGES  the number of writes and fsyncs before the power fails
+  VARIANT       any number; it draws the damage, or the requests"""
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -27,23 +36,30 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         COMMAND,
         description=__doc__,
-        epilog=f"actions of a script:\n{actions}\n  check",
+        epilog=f"actions of a script:\n{actions}\n  check\n\ntheir arguments:\n{ARGUMENTS}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("scripts", nargs="*", type=read_script, metavar="SCRIPT", help="files to run in place of seeds")
-    parser.add_argument("--seed", type=count_from(0), default=1, help="the first seed")
+    parser.add_argument("scripts", nargs="*", metavar="SCRIPT", help="files to run in place of seeds")
+    parser.add_argument("--seed", type=count_from(0), help="the first seed")
     length = parser.add_mutually_exclusive_group()
-    length.add_argument("--count", type=count_from(1), default=1, help="the number of seeds")
+    length.add_argument("--count", type=count_from(1), help="the number of seeds")
     length.add_argument("--seconds", type=count_from(1), help="start further seeds for this long")
     parser.add_argument("--jobs", type=count_from(1), default=1, help="the number of runs at the same time")
     parser.add_argument("--log", action="store_true", help="print the log of all nodes for each run")
     parser.add_argument("--shrink", action="store_true", help="remove the steps that a failure does not need")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.scripts and any(each is not None for each in (arguments.seed, arguments.count, arguments.seconds)):
+        parser.error("a script has its own seed, so it takes no --seed, --count or --seconds")
+    try:
+        arguments.scripts = {path: read_script(path) for path in arguments.scripts}
+    except ValueError as error:
+        parser.error(str(error))
+    return arguments
 
 
 def count_from(least: int):
     def number(text: str) -> int:
-        if not text.isdecimal() or not least <= int(text) < 2**63:
+        if not text.isdecimal() or not least <= int(text) < 10**18:
             raise argparse.ArgumentTypeError(f"'{text}' is not a whole number from {least} on")
         return int(text)
 
@@ -54,7 +70,7 @@ def read_script(path: str) -> Script:
     try:
         check_steps(script := parse_script(Path(path).read_text(encoding="utf-8-sig")))
     except (OSError, ValueError) as error:
-        raise argparse.ArgumentTypeError(f"{path}: {error}") from None
+        raise ValueError(f"{path}: {error}") from None
     return script
 
 
@@ -71,27 +87,36 @@ def run_all(scripts: Iterable[Script], *, jobs: int, until_s: float) -> Iterator
             running += [pool.apply_async(run_script, (script,)) for script in itertools.islice(scripts, 1)]
 
 
-def report(result: Result, *, with_log: bool) -> None:
+def report(result: Result, *, path: str, with_log: bool, is_shrunk: bool) -> None:
+    """`path` is the script's file, or empty if a seed has drawn it."""
     script, digest = result.script, hashlib.sha256(result.log.encode()).hexdigest()[:12]
     if with_log:
         print(result.log, end="")
-    outcome = "FAILED" if result.failures else "passed"
-    print(f"seed {script.seed}: {outcome} after {result.virtual_s:.0f} virtual seconds, log {digest}")
+    outcome = f"{'FAILED' if result.failures else 'passed'} after {result.virtual_s:.0f} virtual seconds"
+    left_out = f", {count} step(s) left out" if (count := result.log.count(LEFT_OUT)) else ""
+    print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}, log {digest}", flush=True)
     if result.failures:
-        source = f"--seed {script.seed}" if script == draw_script(script.seed) else "FILE"
-        advice = f"Repeat it with its log: {COMMAND} {source} --log\nShorten it: {COMMAND} {source} --shrink"
+        command = f"{COMMAND} {path or f'--seed {script.seed}'}"
+        advice = f"Repeat it with its log: {command} --log\nShorten it: {command} --shrink"
+        if is_shrunk:
+            advice = f"Save it in a file, and repeat it with its log: {COMMAND} FILE --log"
         print(*result.failures, f"The script:\n{script}{advice}\n", sep="\n\n")
 
 
 def main() -> int:
     if os.environ.get("PYTHONHASHSEED") != "0":  # It decides the order of sets.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    for number in (signal.SIGINT, signal.SIGTERM):  # An exception removes the files of the runs.
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
     arguments = parse_arguments()
     preload()
-    seeds = itertools.islice(itertools.count(arguments.seed), None if arguments.seconds else arguments.count)
+    seeds = itertools.count(1 if arguments.seed is None else arguments.seed)
+    drawn = map(draw_script, itertools.islice(seeds, None if arguments.seconds else arguments.count or 1))
     until_s, passed, failed = time.monotonic() + (arguments.seconds or float("inf")), 0, 0
-    for result in run_all(arguments.scripts or map(draw_script, seeds), jobs=arguments.jobs, until_s=until_s):
-        report(shrink(result) if result.failures and arguments.shrink else result, with_log=arguments.log)
+    paths = iter(arguments.scripts)
+    for result in run_all(arguments.scripts.values() or drawn, jobs=arguments.jobs, until_s=until_s):
+        shown = shrink(result) if result.failures and arguments.shrink else result
+        report(shown, path=next(paths, ""), with_log=arguments.log, is_shrunk=arguments.shrink)
         passed, failed = passed + (not result.failures), failed + bool(result.failures)
     print(f"{passed} passed, {failed} failed")
     return 1 if failed else 0

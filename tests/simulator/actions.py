@@ -66,9 +66,13 @@ def convert_arguments(step: Step, script: Script, find: Callable[[str], object])
         elif text in names:
             arguments.append(find(text))
         else:
-            choices = f"one of {', '.join(names)}" if names else "a kind of stream that the script lacks"
+            choices = f"one of {', '.join(names)}" if names else _describe_missing(parameter)
             raise ValueError(f"{misfit}: {parameter.name.upper()} is {choices}")
     return arguments
+
+
+def _describe_missing(parameter: inspect.Parameter) -> str:
+    return f"{' or '.join(stream.name for stream in SUITABLE[parameter.annotation])}, which the line 'streams' lacks"
 
 
 def check_steps(script: Script) -> None:
@@ -85,9 +89,14 @@ def _to_seconds(text: str) -> float:
 
 
 def _to_count(text: str) -> int:
-    if not text.isdecimal() or int(text) >= 2**32:
+    if not text.isdecimal() or int(text) >= 10**9:
         raise ValueError(text)
     return int(text)
 
 
-_NUMBERS = {"float": _to_seconds, "int": _to_count, "Offset": int}
+def _to_offset(text: str) -> int:
+    _to_count(text.removeprefix("-"))
+    return int(text)
+
+
+_NUMBERS = {"float": _to_seconds, "int": _to_count, "Offset": _to_offset}

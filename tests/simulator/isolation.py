@@ -27,7 +27,7 @@ from tests.simulator.network import Network
 from tests.simulator.nodes import Surroundings
 from tests.simulator.processes import Scheduler
 
-REAL_TIME_MAX_S = 300
+REAL_TIME_MAX_S = 450
 """A run that takes longer has a thread or a task that never waits."""
 TMPFS = "/dev/shm"
 _LOG, _ERRORS, _OUTPUT, _RESULT = "log", "internal-errors", "output", "result"
@@ -58,7 +58,12 @@ def simulate(seed: int, make_program: MakeProgram) -> Outcome:
         sys.stdout.flush()
         if not (pid := os.fork()):
             _run_child(seed, make_program, directory)
-        _, status = os.waitpid(pid, 0)
+        try:
+            _, status = os.waitpid(pid, 0)
+        except BaseException:
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+            raise
         failures, virtual_s = [], 0.0
         if status:
             failures = [f"the simulator has crashed or hung\n{(directory / _OUTPUT).read_text()}"]
@@ -83,7 +88,8 @@ def _run_child(seed: int, make_program: MakeProgram, directory: Path) -> NoRetur
         os.environ[REPORT_FILE_VARIABLE] = str(directory / _ERRORS)
         # A killed role keeps its files open.
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        for number in (signal.SIGALRM, signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.SIG_DFL)
         faulthandler.register(signal.SIGALRM, file=2, chain=True)
         signal.alarm(REAL_TIME_MAX_S)
         gc.disable()  # It closes sockets at times that depend on the parent.

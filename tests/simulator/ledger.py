@@ -63,9 +63,13 @@ class Ledger:
             for stream in self._cluster.streams.values()
             if stream in _CONFIGS
         }
-        consumer = {"durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": 3 * 10**9}
-        calls[f"CONSUMER.CREATE.{LEDGER.name}.{CONSUMER}"] = {"stream_name": LEDGER.name, "config": consumer}
-        return all([await self._cluster.change(via, call, body) for call, body in calls.items()])
+        has_streams = all([await self._cluster.change(via, call, body) for call, body in calls.items()])
+        return has_streams and await self._create_consumer(via)
+
+    async def _create_consumer(self, via: str) -> bool:
+        config = {"durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": 3 * 10**9}
+        body = {"stream_name": LEDGER.name, "config": config}
+        return await self._cluster.change(via, f"CONSUMER.CREATE.{LEDGER.name}.{CONSUMER}", body)
 
     # Updates
 
@@ -79,8 +83,8 @@ class Ledger:
 
     @action
     async def scale(self, stream: Scaled, via: Node, replicas: int) -> None:
-        if self._waivers.has_wiped:
-            raise LeftOutError("the stream could resume from an empty replica")
+        if self._waivers.has_damaged and replicas < 3:
+            raise LeftOutError("the stream could keep only a replica whose damage nobody has noticed")
         self._waivers.on_replicas_given_up(stream, is_unreplicated=replicas == 1)
         # Unlike the CLI, this does not depend on an answer from the stream's leader.
         await self._write_config(via.name, self._config | {"num_replicas": replicas})
@@ -120,6 +124,8 @@ class Ledger:
     async def reset(self, via: str) -> bool:
         """Give the stream three replicas anywhere. One update cannot change both."""
         if not await self._read_config(via):
+            return False
+        if self.may_have_lost_tail and not await self._create_consumer(via):
             return False
         if self._config.get("placement") and not await self._write_config(via, self._config | {"placement": None}):
             return False

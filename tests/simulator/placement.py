@@ -37,8 +37,8 @@ class Placement:
 
     @action
     async def remove_peer(self, stream: Replicated, via: Node, peer: Node) -> None:
-        if self._waivers.has_wiped or stream == BACKUP:
-            raise LeftOutError("the stream could resume from an empty replica")
+        if self._waivers.has_damaged or stream == BACKUP:
+            raise LeftOutError("the stream could resume from a replica that lacks old messages")
         self._waivers.on_replicas_given_up(stream)
         await self._cluster.change(via.name, f"STREAM.PEER.REMOVE.{stream.name}", {"peer": peer.name})
 

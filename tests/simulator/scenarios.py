@@ -23,18 +23,25 @@ from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster, node
 from tests.kit.servers import ServerKind
 from tests.kit.warm_starts import import_roles
 from tests.simulator.isolation import simulate
+from tests.simulator.marks import Failure
 from tests.simulator.nodes import ROUTE_PORT, Node, Surroundings
 
 SEED_VARIABLE = "SIMULATOR_SEED"
+VIRTUAL_TIME_MAX_S = 600
 
 
 class _Scenario:
     """The program of a simulation. Its process runs only this one."""
 
-    surroundings: Surroundings
+    surroundings: Surroundings | None = None
 
     def __init__(self, test: Callable[[], Awaitable[None]], surroundings: Surroundings) -> None:
-        self.play, _Scenario.surroundings = test, surroundings
+        self._test, _Scenario.surroundings = test, surroundings
+
+    async def play(self) -> None:
+        with trio.move_on_after(VIRTUAL_TIME_MAX_S):
+            return await self._test()
+        raise Failure(f"the test has not ended within {VIRTUAL_TIME_MAX_S} virtual seconds")
 
     def finish(self) -> list[str]:
         return []
@@ -107,7 +114,8 @@ class SimulatedCluster(JetStreamCluster):
 
 @asynccontextmanager
 async def simulated_cluster(*, count: int = 3, **settings: Any) -> AsyncIterator[SimulatedCluster]:
-    """Like `jetstream_cluster`, for a test that is `simulated`."""
+    """Like `jetstream_cluster`, for a test that is `simulated`. `settings` are `ClusterSettings`."""
+    assert _Scenario.surroundings, "a test needs the decorator @simulated to start a simulated cluster"
     cluster = SimulatedCluster(_Scenario.surroundings, count, ClusterSettings(**settings))
     await cluster.start().wait_ready()
     yield cluster

@@ -41,7 +41,8 @@ def test_loss_of_the_only_copy_is_reported_and_its_script_is_shortened(tmp_path)
     (tmp_path / "script").write_text("seed 1 nodes 3\nstreams ORDERS SINGLE\n0 step-down ORDERS n1\n0.1 wipe n3 0.1\n")
     output = simulate(tmp_path / "script", "--shrink", code=1)
     assert re.search(r"^SINGLE: \d+ acknowledged message\(s\) missing", output, re.MULTILINE)
-    assert "The script:\nseed 1 nodes 3\nstreams ORDERS SINGLE\n0.100 wipe n3 0.1\nRepeat" in output
+    assert f"tests.simulator {tmp_path}/script --log" not in output, "that file has the long script"
+    assert "The script:\nseed 1 nodes 3\nstreams ORDERS SINGLE\n0.100 wipe n3 0.1\nSave" in output
 
 
 def test_drawn_scripts_use_every_action_and_survive_printing():
@@ -63,8 +64,9 @@ def test_drawn_scripts_use_every_action_and_survive_printing():
         (f"{HEAD}0 melt n1", "unknown action"),
         (f"{HEAD}0 kill n4 1", "NODE is one of n1, n2, n3, @meta, @ORDERS"),
         (f"{HEAD}0 kill n1 -1", "SECONDS cannot be '-1'"),
+        (f"{HEAD}0 step-clock n1 99999999999 1", "OFFSET_S cannot be"),
         (f"{HEAD}0 purge ORDERS", "does not fit 'purge STREAM VIA'"),
-        (f"{HEAD}0 scale ORDERS n1 1", "STREAM is a kind of stream that the script lacks"),
+        (f"{HEAD}0 scale ORDERS n1 1", "STREAM is LEDGER, which the line 'streams' lacks"),
     ],
 )
 def test_malformed_script_is_rejected(text, error):

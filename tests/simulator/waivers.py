@@ -24,7 +24,7 @@ class Waivers:
         self._cluster, self._settings, self._recorder = cluster, cluster.settings, recorder
         self.on_waived: Callable[[Stream, float], None] | None = None
         cluster.log.on_error = self._on_error
-        self._has_damaged = False
+        self.has_damaged = False
         """A damaged file may go unnoticed beyond the next check."""
         self.begin_round()
 
@@ -34,7 +34,7 @@ class Waivers:
         self._unreplicated: set[Stream] = set()
         self._forced: set[Stream] = set()
         self._resumed: set[Stream] = set()
-        self.has_wiped = self._has_damaged
+        self._has_wiped = self.has_damaged
 
     def on_fault(self) -> None:
         self._first_fault_at = min(self._first_fault_at, self._recorder.now())
@@ -46,14 +46,14 @@ class Waivers:
 
     def on_wipe(self, node: str) -> None:
         """Note that a node may lose any of its data. Raise LeftOutError if another one may have lost its copy too."""
-        if self.has_wiped:
+        if self._has_wiped:
             raise LeftOutError("another node may lack its data")
-        self.has_wiped = True
+        self._has_wiped = True
         self.on_crash(node, has_lost_power=True)
 
     def on_damage(self, node: str) -> None:
         self.on_wipe(node)
-        self._has_damaged = True
+        self.has_damaged = True
 
     def on_replicas_given_up(self, stream: Stream, *, is_unreplicated: bool = False) -> None:
         """Note a request that lets a stream without a quorum resume from the replicas that are online."""
@@ -81,6 +81,8 @@ class Waivers:
             self.on_waived(stream, since)
 
     def _find_start(self, stream: Stream) -> float:
+        if stream in self._resumed and self._has_wiped:
+            return 0
         quorum = 1 if stream in self._unreplicated else 2
         if stream.host in self._crashed or (not stream.host and len(self._crashed) >= quorum):
             return self._first_fault_at - SYNC_INTERVAL_S - REPLICATION_S

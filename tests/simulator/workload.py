@@ -28,6 +28,7 @@ from tests.simulator.tenant import Tenant
 from tests.simulator.waivers import Waivers
 
 PUBLISH_INTERVAL_S = 0.2
+LEFT_OUT = "left out: "
 
 
 class Workload:
@@ -93,7 +94,7 @@ class Workload:
                 self._waivers.on_fault()
             await action.method(self._owners[action.owner], *arguments)
         except LeftOutError as error:
-            log.write("script", f"left out: {text}, because {error}")
+            log.write("script", f"{LEFT_OUT}{text}, because {error}")
         else:
             log.write("script", f"ended: {text}")
 
