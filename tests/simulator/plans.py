@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import itertools
 import random
 from dataclasses import replace
 
@@ -15,6 +16,8 @@ from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.streams import BACKUP, COPIES, LEDGER, Setting
 
 YEAR_S = 365 * 86400
+ROUND_TRIPS_S = 0.005
+"""About as long as a change takes."""
 GAPS_S = (0.003, 0.03, 0.3, 1, 3)
 """The distance between two steps lies between one round trip and one election."""
 _SETTING_ODDS = {Setting.ONE_ROUTE: 0.8, Setting.FREQUENT_CHECKPOINTS: 0.4, Setting.ENCRYPTION: 0.3}
@@ -67,20 +70,28 @@ class _Planner:
             action = rng.choice(_LOSSES_OF_A_NODE)
             numbers = (self._draw_number(each.name) for each in ACTIONS[action].parameters[1:])
             self._timed.append((0, Step(0, action, (rng.choice(spare), *numbers))))
-        elif LEDGER in script.streams and rng.random() < 0.4:
+        elif LEDGER in script.streams and rng.random() < 0.5:
             self._timed.append((0, Step(0, "scale", (LEDGER.name, "n1", "1"))))
         possible = [name for name in ACTIONS if self._is_possible(name)]
         faults = rng.sample([name for name in possible if ACTIONS[name].owner is Faults], rng.randint(1, 4))
         others = [name for name in possible if ACTIONS[name].owner is not Faults]
         changes = rng.choices(others, [_WEIGHTS.get(name, 1) for name in others], k=rng.randint(2, 5))
-        actions = [*rng.choices(faults, k=rng.randint(1, 5)), *rng.choices(changes, k=rng.randint(4, 20))]
+        actions = [*rng.choices(faults, k=rng.randint(1, 5)), *rng.choices(changes, k=rng.randint(1, 16))]
         rng.shuffle(actions)
-        for at, action in enumerate(actions):
-            if action not in _COSTLY or action not in actions[:at]:
-                self._add(action)
+        for action in actions:
+            self._add_near_anchor(action, changes)
         self._timed.sort(key=lambda each: each[0])
+        if rng.random() < 0.6:
+            self._alternate_replicas()
         starts = [0, *(start for start, _ in self._timed)]
         return [replace(step, delay_s=round(start - starts[at], 3)) for at, (start, step) in enumerate(self._timed)]
+
+    def _alternate_replicas(self) -> None:
+        """Scale down and up in turn, so that each scaling undoes the one before it."""
+        counts = itertools.cycle(("1", "3"))
+        for at, (start, step) in enumerate(self._timed):
+            if step.action == "scale":
+                self._timed[at] = start, replace(step, arguments=(*step.arguments[:-1], next(counts)))
 
     def _is_possible(self, action: str) -> bool:
         if action == "purge-account":
@@ -88,15 +99,24 @@ class _Planner:
         has_streams = all(list_names(each, self._script) != [] for each in ACTIONS[action].parameters)
         return has_streams and action not in _LOSSES_OF_A_NODE
 
-    def _add(self, action: str) -> None:
-        rng, parameters = self._rng, ACTIONS[action].parameters
-        start = round(max(0.1, rng.choice(self._anchors) + rng.uniform(-1, 1) * rng.choice(GAPS_S)), 3)
-        arguments = {each.name: self._draw_argument(each) for each in parameters}
-        self._timed.append((start, Step(0, action, tuple(arguments.values()))))
+    def _add(self, action: str, start: float) -> dict[str, str]:
+        arguments = {each.name: self._draw_argument(each) for each in ACTIONS[action].parameters}
+        if action not in _COSTLY or all(step.action != action for _, step in self._timed):
+            self._timed.append((round(max(0.1, start), 3), Step(0, action, tuple(arguments.values()))))
+        return arguments
+
+    def _add_near_anchor(self, action: str, changes: list[str]) -> None:
+        """Half of the faults interrupt a change, which a client then tries again shortly before the fault ends."""
+        rng = self._rng
+        start = max(0.1, rng.choice(self._anchors) + rng.uniform(-1, 1) * rng.choice(GAPS_S))
+        arguments = self._add(action, start)
         self._anchors.append(start)
         if "seconds" in arguments:
             end = start + float(arguments["seconds"])
             self._anchors += [start, start, rng.uniform(start, end), end, end]
+            if rng.random() < 0.5:
+                self._add(change := rng.choice(changes), start + rng.uniform(-1, 0.5) * ROUND_TRIPS_S)
+                self._add(change, rng.uniform(max(start, end - 1), end))
 
     def _draw_argument(self, parameter: inspect.Parameter) -> str:
         """A fault hits a leader in half of the cases."""
