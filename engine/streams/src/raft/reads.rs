@@ -67,7 +67,7 @@ struct Round {
 }
 
 impl Replica {
-    fn known_leader(&self) -> Option<PeerId> {
+    pub(super) fn known_leader(&self) -> Option<PeerId> {
         match self.state {
             RaftState::Leader(_) => Some(self.me),
             RaftState::Follower(leader) => leader,

@@ -286,6 +286,10 @@ impl Replica {
         // A leader that missed a recovery may still have a quorum, and knows this node by an earlier peer ID.
         let is_superseded = from_leader && epoch(term) < epoch(self.log.last_term());
         if to != self.me && !is_superseded {
+            // This replica has missed its removal, and its node has got a seat since. A voter sends no `Join` by itself.
+            if from_leader && self.started && self.is_promotable() && self.known_leader().is_none() {
+                self.send(from, Message::Join, ctx);
+            }
             return;
         }
         if let Message::RequestVote { pre_vote, forced, last, last_term } = message {

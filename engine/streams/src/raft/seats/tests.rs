@@ -49,3 +49,24 @@ fn node_that_has_lost_its_wal_does_not_take_its_seat() {
     swap_first_for_third(&mut cluster, seat);
     assert!(status(&cluster, 2).me != seat.peer() && !status(&cluster, 1).is_leader);
 }
+
+#[test]
+fn open_replica_that_has_missed_its_removal_replaces_the_seat_of_its_node() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(GROUP);
+    cluster.run(3000);
+    cluster.isolate(3);
+    cluster.run(5000);
+    let (seat, leader) =
+        (Seat { holder: cluster.nodes[2].peer_id(), change_id: 5 }, usize::from(status(&cluster, 1).is_leader));
+    cluster.nodes[leader].change_members(GROUP, 4, &[1, 2], cluster.now_ns).unwrap();
+    cluster.run(500);
+    cluster.nodes[leader].excuse(GROUP, 5, &[seat], cluster.now_ns);
+    cluster.nodes[leader].change_members(GROUP, 5, &ALL, cluster.now_ns).unwrap();
+    cluster.run(500);
+    assert!(status(&cluster, leader).voters.contains(&seat.peer()));
+    cluster.cut.clear();
+    cluster.run(6000);
+    let (returned, leading) = (status(&cluster, 2), status(&cluster, leader));
+    assert!(leading.voters.contains(&returned.me) && returned.commit == leading.commit, "{returned:?} {leading:?}");
+}
