@@ -15,6 +15,7 @@ from pathlib import Path
 
 from tests.kit.warm_starts import preload
 from tests.simulator.actions import ACTIONS, check_steps, format_usage
+from tests.simulator.machines import load_machines
 from tests.simulator.plans import draw_script
 from tests.simulator.runs import Result, run_script
 from tests.simulator.scripts import Script, parse_script
@@ -109,6 +110,7 @@ def main() -> int:
     for number in (signal.SIGINT, signal.SIGTERM):  # An exception removes the files of the runs.
         signal.signal(number, lambda number, _: sys.exit(128 + number))
     arguments = parse_arguments()
+    load_machines()
     preload()
     seeds = itertools.count(1 if arguments.seed is None else arguments.seed)
     drawn = map(draw_script, itertools.islice(seeds, None if arguments.seconds else arguments.count or 1))

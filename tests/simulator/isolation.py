@@ -21,7 +21,7 @@ import trio
 from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.simulator import host
 from tests.simulator.log import Log
-from tests.simulator.machines import MACHINES
+from tests.simulator.machines import MACHINES, load_machines
 from tests.simulator.marks import Failure
 from tests.simulator.network import Network
 from tests.simulator.nodes import Surroundings
@@ -53,6 +53,7 @@ class Outcome:
 
 
 def simulate(seed: int, make_program: MakeProgram) -> Outcome:
+    load_machines()
     with tempfile.TemporaryDirectory(prefix="natsfleet-simulator-", dir=_find_tmpfs()) as name:
         directory = Path(name)
         sys.stdout.flush()

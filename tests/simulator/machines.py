@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from importlib.util import module_from_spec, spec_from_file_location
-from types import ModuleType
+from types import SimpleNamespace
 
 from services.shared.engine import native
 
+MACHINES = SimpleNamespace()
+"""It is empty until `load_machines` runs, because benchmarks import modules of the tests with a release build."""
 
-def _load() -> ModuleType:
+
+def load_machines() -> None:
+    if vars(MACHINES):
+        return
     spec = spec_from_file_location("simulator", native.__file__)
     try:
         module = module_from_spec(spec)
     except ImportError:
         raise SystemExit("This build of the engine has no simulator. Build one with: make build PROFILE=dev") from None
     spec.loader.exec_module(module)
-    return module
-
-
-MACHINES = _load()
+    vars(MACHINES).update(vars(module))
