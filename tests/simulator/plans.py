@@ -7,10 +7,12 @@ import itertools
 import random
 from dataclasses import replace
 
+from services.jetstream_node.rpc.peer_rpc import RETRY_S
 from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
 from tests.simulator.actions import ACTIONS, list_names
+from tests.simulator.cluster import LEADER_OF, META_NAME
 from tests.simulator.faults import Faults
 from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.streams import BACKUP, COPIES, LEDGER, Setting
@@ -99,27 +101,37 @@ class _Planner:
         has_streams = all(list_names(each, self._script) != [] for each in ACTIONS[action].parameters)
         return has_streams and action not in _LOSSES_OF_A_NODE
 
-    def _add(self, action: str, start: float) -> dict[str, str]:
-        arguments = {each.name: self._draw_argument(each) for each in ACTIONS[action].parameters}
+    def _add(self, action: str, start: float, **given: str) -> dict[str, str]:
+        parameters = ACTIONS[action].parameters
+        arguments = {each.name: given.get(each.name) or self._draw_argument(each) for each in parameters}
         if action not in _COSTLY or all(step.action != action for _, step in self._timed):
             self._timed.append((round(max(0.1, start), 3), Step(0, action, tuple(arguments.values()))))
         return arguments
 
     def _add_near_anchor(self, action: str, changes: list[str]) -> None:
-        """Half of the faults interrupt a change, which a client then tries again shortly before the fault ends."""
         rng = self._rng
         start = max(0.1, rng.choice(self._anchors) + rng.uniform(-1, 1) * rng.choice(GAPS_S))
-        arguments = self._add(action, start)
         self._anchors.append(start)
-        if "seconds" in arguments:
-            end = start + float(arguments["seconds"])
-            self._anchors += [start, start, rng.uniform(start, end), end, end]
-            if rng.random() < 0.5:
-                self._add(change := rng.choice(changes), start + rng.uniform(-1, 0.5) * ROUND_TRIPS_S)
-                self._add(change, rng.uniform(max(start, end - 1), end))
+        if all(each.name != "seconds" for each in ACTIONS[action].parameters):
+            self._add(action, start)
+            return
+        seconds = self._draw_number("seconds")
+        end = start + float(seconds)
+        self._anchors += [start, start, rng.uniform(start, end), end, end]
+        victim = self._add_interrupted_change(rng.choice(changes), start, end) if rng.random() < 0.5 else ""
+        self._add(action, start, node=victim, seconds=seconds)
+
+    def _add_interrupted_change(self, change: str, start: float, end: float) -> str:
+        """A client sends a change as a fault begins, and again shortly before it ends. Return the leader that gets it."""
+        rng = self._rng
+        stream = self._add(change, start + rng.uniform(-1, 0.5) * ROUND_TRIPS_S).get("stream", "")
+        # In half of the cases, a node that waits for an answer gives up just after the fault has ended.
+        lead_s = RETRY_S * rng.uniform(rng.choice((0, 0.8)), 1)
+        self._add(change, max(start + ROUND_TRIPS_S, end - lead_s), stream=stream)
+        return LEADER_OF + (stream or META_NAME)
 
     def _draw_argument(self, parameter: inspect.Parameter) -> str:
-        """A fault hits a leader in half of the cases."""
+        """A fault that interrupts no change hits a leader in half of the cases."""
         if (names := list_names(parameter, self._script)) is None:
             return self._draw_number(parameter.name)
         if parameter.annotation != "Node":
