@@ -100,8 +100,15 @@ def read_keys(
             problem = copy.problem or f"{copy.path} was modified or is out of date"
             warn(f"JetStream: {problem}, and is replaced with the other copy")
     if (current := changed or stored) is not None and any(copy.text != current for copy in copies):
-        for name in FILES:
-            write_checksummed(os.path.join(directory, name), current)
+        try:
+            for copy in copies:
+                if copy.text != current:
+                    write_checksummed(copy.path, current)
+        except OSError as error:
+            if changed is not None:
+                error.strerror = f"the new encryption key cannot be stored in {directory}: {error.strerror}"
+                raise
+            warn(f"JetStream has only one usable copy of its encryption keys until its next start: {error}")
     return keys
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -53,6 +56,25 @@ def test_changed_copy_with_valid_checksum_is_reported_and_repaired(tmp_path: Pat
     assert load_keys(tmp_path, warnings=warnings).keys == first.keys
     assert read_checksummed(path) == original
     assert [f"{name} was modified" in warning for warning in warnings] == [True]
+
+
+def fill_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))))
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_j14_one_copy_is_enough_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    first, warnings = load_keys(tmp_path), list[str]()
+    (tmp_path / name).unlink()
+    fill_disk(monkeypatch)
+    assert load_keys(tmp_path, warnings=warnings).keys == first.keys
+    assert "only one usable copy" in warnings[-1]
+
+
+def test_new_key_is_refused_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill_disk(monkeypatch)
+    with pytest.raises(OSError, match=r"the new encryption key cannot be stored.*No space left"):
+        load_keys(tmp_path)
 
 
 def test_two_corrupt_copies_are_fatal(tmp_path: Path) -> None:
