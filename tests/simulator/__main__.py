@@ -20,6 +20,7 @@ from tests.simulator.plans import draw_script
 from tests.simulator.runs import Result, run_script
 from tests.simulator.scripts import Script, parse_script
 from tests.simulator.shrinking import shrink
+from tests.simulator.waivers import WAIVED
 from tests.simulator.workload import LEFT_OUT
 
 COMMAND = ".venv/bin/python -m tests.simulator"
@@ -29,7 +30,14 @@ ARGUMENTS = """\
   AVOIDED       a node that the stream's new placement excludes
   SECONDS       how long the fault lasts
   FILE_CHANGES  the number of writes and fsyncs before the power fails
-  VARIANT       any number; it draws the damage, or the requests"""
+  LATENCY_S     what each packet or fsync takes; one that has begun keeps it beyond the fault
+  FREE_BYTES    what the fault leaves of the disk's space
+  OFFSET_S      the clock's error in whole seconds, which may be negative
+  COUNT         the number of messages or requests
+  SEQ           a message's sequence
+  VARIANT       it draws the damage, or the requests
+
+Durations are at most 3600 seconds. The other numbers are whole and have at most nine digits."""
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -95,7 +103,8 @@ def report(result: Result, *, path: str, with_log: bool, is_shrunk: bool) -> Non
         print(result.log, end="")
     outcome = f"{'FAILED' if result.failures else 'passed'} after {result.virtual_s:.0f} virtual seconds"
     left_out = f", {count} step(s) left out" if (count := result.log.count(LEFT_OUT)) else ""
-    print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}, log {digest}", flush=True)
+    waived = ", a loss was allowed" if WAIVED in result.log else ""
+    print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}{waived}, log {digest}", flush=True)
     if result.failures:
         command = f"{COMMAND} {path or f'--seed {script.seed}'}"
         advice = f"Repeat it with its log: {command} --log\nShorten it: {command} --shrink"

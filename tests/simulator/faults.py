@@ -58,12 +58,13 @@ class Faults:
 
     @action
     async def change_key(self, node: Node, seconds: float) -> None:
-        """Restart a node with a new encryption key, or with its first one."""
-        with self._affect(f"the processes of {node.name}"):
+        """Restart a node with a new encryption key, or with its first one. Its disk must have room for that."""
+        with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
             self._cluster.change_key(node)
             await self._stop(node)
             await _last(seconds)
             node.start()
+            await pace(0.01, why="the role stores its key")
 
     async def _stop(self, node: Node) -> None:
         if not await node.stop():

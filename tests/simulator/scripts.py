@@ -52,7 +52,7 @@ class Script:
 def parse_script(text: str) -> Script:
     """Raise ValueError for a malformed line."""
     heading, *lines = [line for each in text.splitlines() if (line := each.partition("#")[0].strip())] or [""]
-    if not (numbers := re.fullmatch(r"seed +(\d{1,18}) +nodes +([345])", heading)):
+    if not (numbers := re.fullmatch(r"seed\s+(\d{1,18})\s+nodes\s+([345])", heading)):
         raise ValueError(f"a script begins with 'seed NUMBER nodes 3', or 4 or 5, and not with '{heading}'")
     if not (streams := _take_list(lines, "streams", ALL_STREAMS)):
         raise ValueError(f"the second line of a script is 'streams' and some of {', '.join(ALL_STREAMS)}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from dataclasses import replace
 
 from tests.simulator.runs import Result, run_script
@@ -22,6 +23,7 @@ def shrink(failed: Result) -> Result:
             attempt = run_script(replace(failed.script, steps=steps[:start] + steps[start + size :]))
             if classify(attempt) == classify(failed):
                 failed = attempt
+                print(f"{len(failed.script.steps)} step(s) still fail.", file=sys.stderr)
             else:
                 start += size
         if size == 1 and failed is before:

@@ -15,6 +15,7 @@ from tests.simulator.streams import SYNC_INTERVAL_S, Setting
 
 REPLICATION_S = 0.1
 """Without a fault, all replicas have an entry this long after its acknowledgement."""
+WAIVED = "may have lost what it has acknowledged"
 
 
 class Waivers:
@@ -73,7 +74,7 @@ class Waivers:
         for stream in self._cluster.streams.values():
             if (since := self._find_start(stream)) == NEVER:
                 continue
-            self._cluster.log.write("script", f"{stream.name} may have lost what it has acknowledged since {since:.3f}")
+            self._cluster.log.write("script", f"{stream.name} {WAIVED} since {since:.3f}")
             for request in self._recorder.history.requests:
                 is_logged = request.stream == stream and isinstance(request.operation, Publish | Purge | DeleteMessage)
                 if is_logged and request.succeeded_at > since:
