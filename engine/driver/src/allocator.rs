@@ -94,14 +94,19 @@ impl Cache {
         true
     }
 
+    /// Frees the blocks that `matches`. The count ends the loop while other threads keep adding some.
+    fn release(&self, matches: impl Fn(&Block) -> bool) {
+        for block in std::iter::from_fn(|| self.take(&matches)).take(BLOCKS_MAX) {
+            // SAFETY: the block is free, and `System` allocated it with this layout.
+            unsafe { System.dealloc(block.address, Layout::from_size_align_unchecked(block.bytes, ALIGN)) };
+        }
+    }
+
     fn release_unused(&self, now: Instant) {
         if lock(&self.blocks).released.is_some_and(|released| now < released + RELEASE_INTERVAL) {
             return;
         }
-        while let Some(block) = self.take(|block| block.is_old) {
-            // SAFETY: the block is free, and `System` allocated it with this layout.
-            unsafe { System.dealloc(block.address, Layout::from_size_align_unchecked(block.bytes, ALIGN)) };
-        }
+        self.release(|block| block.is_old);
         let mut blocks = lock(&self.blocks);
         blocks.list.iter_mut().for_each(|block| block.is_old = true);
         blocks.released = Some(now);
@@ -112,9 +117,16 @@ impl Cache {
 pub fn fit_to_memory(cache_bytes: usize) {
     enable_cache(cache_bytes);
     #[cfg(target_env = "gnu")]
-    if cache_bytes < 2 * CACHED_BYTES.end() {
-        // SAFETY: the call has no preconditions. Without it, glibc raises this threshold to 32 MiB.
-        unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, *CACHED_BYTES.start() as i32) };
+    {
+        let is_small = cache_bytes < 2 * CACHED_BYTES.end();
+        let mapped_bytes_min = if is_small { CACHED_BYTES.start() } else { CACHED_BYTES.end() };
+        // glibc would raise that threshold to 32 MiB, and keep twice as much at the end of each thread's arena, even after `trim`.
+        let kept_bytes_max = (*mapped_bytes_min).min(2 << 20);
+        // SAFETY: the calls have no preconditions.
+        unsafe {
+            libc::mallopt(libc::M_MMAP_THRESHOLD, *mapped_bytes_min as i32);
+            libc::mallopt(libc::M_TRIM_THRESHOLD, kept_bytes_max as i32);
+        }
     }
 }
 
@@ -131,9 +143,10 @@ pub fn release_unused() -> Option<Duration> {
     })
 }
 
-/// Returns the system allocator's free pages to the kernel. glibc keeps those that lie between allocations, and does not
-/// use them for very large ones.
+/// Returns the cached blocks and the system allocator's free pages to the kernel. glibc keeps the pages that lie between
+/// allocations, and does not use them for very large ones.
 pub fn trim() {
+    CACHE.release(|_| true);
     // SAFETY: the call has no preconditions.
     #[cfg(target_env = "gnu")]
     unsafe {

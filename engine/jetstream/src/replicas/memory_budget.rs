@@ -1,20 +1,31 @@
-//! Limits the memory that all memory streams on this node really take. Quotas count only the sizes that the API reports.
+//! Follows the memory that the streams on this node really take, and limits that of the memory streams. Quotas count only
+//! the sizes that the API reports.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_streams::api::LimitUse;
-use natsfleet_streams::stream::ApiError;
+use natsfleet_streams::stream::{ApiError, Storage};
 
 /// More than one block, which a stream at its limits frees and allocates in turn.
 const SHRUNK_BYTES_MIN: u64 = 12 << 20;
 
 #[derive(Debug, Default)]
+struct Footprint {
+    bytes: u64,
+    /// The part that counts towards the limit.
+    limited_bytes: u64,
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct MemoryBudget {
     bytes_max: Option<u64>,
-    footprints: HashMap<u32, u64>,
+    footprints: BTreeMap<u32, Footprint>,
+    /// What the memory streams take.
     used_bytes: u64,
-    /// The most that was used since `take_shrunk` last returned true.
+    /// What all streams take.
+    total_bytes: u64,
+    /// The highest total since `take_shrunk` last returned true.
     peak_bytes: u64,
     /// What was used when a refusal was logged, until the streams have shrunk by a tenth.
     reported_at: Option<u64>,
@@ -25,19 +36,25 @@ impl MemoryBudget {
         self.bytes_max = bytes_max;
     }
 
-    /// Records what a stream takes now. Only a memory stream takes more than 0.
-    pub(crate) fn record(&mut self, group: u32, bytes: u64) {
-        let before = if bytes == 0 { self.footprints.remove(&group) } else { self.footprints.insert(group, bytes) };
-        self.used_bytes = self.used_bytes + bytes - before.unwrap_or(0);
-        self.peak_bytes = self.peak_bytes.max(self.used_bytes);
+    /// Records what a stream takes now.
+    pub(crate) fn record(&mut self, group: u32, storage: Storage, bytes: u64) {
+        let limited_bytes = if storage == Storage::Memory { bytes } else { 0 };
+        let before = match bytes {
+            0 => self.footprints.remove(&group),
+            _ => self.footprints.insert(group, Footprint { bytes, limited_bytes }),
+        };
+        let before = before.unwrap_or_default();
+        self.used_bytes = self.used_bytes + limited_bytes - before.limited_bytes;
+        self.total_bytes = self.total_bytes + bytes - before.bytes;
+        self.peak_bytes = self.peak_bytes.max(self.total_bytes);
         self.reported_at = self.reported_at.filter(|&bytes| self.used_bytes >= bytes / 10 * 9);
     }
 
     /// Returns true once the streams have freed enough memory to be worth returning to the kernel.
     pub(crate) fn take_shrunk(&mut self) -> bool {
-        let has_shrunk = self.peak_bytes - self.used_bytes > SHRUNK_BYTES_MIN.max(self.peak_bytes / 16);
+        let has_shrunk = self.peak_bytes - self.total_bytes > SHRUNK_BYTES_MIN.max(self.peak_bytes / 16);
         if has_shrunk {
-            self.peak_bytes = self.used_bytes;
+            self.peak_bytes = self.total_bytes;
         }
         has_shrunk
     }
@@ -67,14 +84,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_share_the_limit_and_a_refusal_is_reported_once() {
+    fn memory_streams_share_the_limit_and_a_refusal_is_reported_once() {
         let (mut budget, mut warnings) = (MemoryBudget::default(), 0);
         let mut fits = |budget: &mut MemoryBudget, bytes| budget.check(bytes, |_| warnings += 1).is_none();
-        [(1, 500), (2, 100), (2, 450)].into_iter().for_each(|(group, bytes)| budget.record(group, bytes));
+        [(1, 500), (2, 100), (2, 450)]
+            .into_iter()
+            .for_each(|(group, bytes)| budget.record(group, Storage::Memory, bytes));
+        budget.record(3, Storage::File, 5000);
         assert!(fits(&mut budget, 1 << 40));
         budget.set_limit(Some(1000));
         assert_eq!([50, 51, 51].map(|bytes| fits(&mut budget, bytes)), [true, false, false]);
-        budget.record(1, 0);
+        budget.record(1, Storage::Memory, 0);
         assert_eq!([550, 551].map(|bytes| fits(&mut budget, bytes)), [true, false]);
         assert_eq!(warnings, 2);
     }

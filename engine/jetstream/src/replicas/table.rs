@@ -167,7 +167,7 @@ impl Replicas {
     pub(crate) fn remove(&mut self, group: u32) {
         self.touched.remove(&group);
         self.quotas.record_usage(group, None, false);
-        self.memory.record(group, 0);
+        self.memory.record(group, Storage::File, 0);
         self.report_usage();
         self.batch_quota.record(group, OpenBatches::default());
         if let Some(mut replica) = self.take(group) {
@@ -289,9 +289,7 @@ impl Replicas {
                 Some(StreamUsage { account, replicas, storage, bytes, consumers }),
                 replica.is_leader(),
             );
-            if storage == Storage::Memory {
-                self.memory.record(group, replica.stream().footprint_bytes());
-            }
+            self.memory.record(group, storage, replica.stream().footprint_bytes());
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
             if replica.stream().needs_repair() {
                 self.repairing.insert(group);

@@ -15,7 +15,12 @@ impl<B: BlockStorage> Store<B> {
     pub fn footprint_bytes(&self) -> u64 {
         // Removed records may still have slots.
         let index = self.totals.messages * SLOT_BYTES as u64 + self.dead_bytes() / 4;
-        self.blocks.resident_bytes() + index + (self.tail.capacity() + self.subjects.footprint_bytes()) as u64
+        self.blocks.resident_bytes() + index + self.tail.capacity() as u64 + self.subject_bytes()
+    }
+
+    /// Estimates the memory that the subjects take.
+    pub(crate) fn subject_bytes(&self) -> u64 {
+        self.subjects.footprint_bytes() as u64
     }
 
     /// Estimates the bytes of removed messages in a memory stream's blocks.

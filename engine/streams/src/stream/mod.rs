@@ -206,14 +206,14 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().totals().bytes
     }
 
-    /// Estimates the memory that a memory stream takes. It is 0 for a file stream.
+    /// Estimates the memory that a stream takes. A file stream's indexes belong to the node's cache, and do not count.
     pub fn footprint_bytes(&self) -> u64 {
         let bytes = || self.contents.store().footprint_bytes() + self.ingest.dedupe.footprint_bytes() as u64;
         match self.config().storage {
             Storage::Memory if self.setup().in_memory => bytes(),
             // A replicated one has its blocks on disk, and each checkpoint takes a copy of the rest.
             Storage::Memory => 2 * bytes(),
-            Storage::File => 0,
+            Storage::File => self.store().subject_bytes() + self.ingest.dedupe.footprint_bytes() as u64,
         }
     }
 
