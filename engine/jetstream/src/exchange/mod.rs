@@ -50,8 +50,8 @@ pub(crate) struct Inbox {
     publishes: usize,
     pub(crate) requests: Vec<Request>,
     pub(crate) stop: bool,
-    /// A background write has ended.
-    is_woken: bool,
+    /// A background task has ended.
+    pub(crate) is_woken: bool,
     /// The worker sleeps, so new input must wake it.
     is_awaited: bool,
 }

@@ -36,8 +36,6 @@ const OVERDUE_INTERVALS: u64 = 4;
 const OVERDUE_NS_MAX: u64 = 10_000_000_000;
 /// Queued checkpoints wait while this many are being written.
 const RUNNING_MAX: usize = 16;
-/// Interval of the checks for whether they have ended.
-const POLL_NS: u64 = 2_000_000;
 /// Time budget for queued checkpoints per iteration.
 const TIME_BUDGET_NS: u64 = 10_000_000;
 /// Interval between space reclamation passes.
@@ -141,9 +139,8 @@ impl Checkpoints {
         if !self.queued.is_empty() && self.count_started() < RUNNING_MAX {
             return Some(0);
         }
-        let poll_ns =
-            (self.count_started() > 0 || self.rewrites.is_running()).then(|| self.clock.elapsed_ns() + POLL_NS);
-        poll_ns.into_iter().chain(self.has_work.then_some(self.due_ns)).chain(self.rewrites.due_ns()).min()
+        let hung_ns = self.overdue.values().map(|since_ns| since_ns + OVERDUE_NS_MAX);
+        hung_ns.chain(self.has_work.then_some(self.due_ns)).chain(self.rewrites.due_ns()).min()
     }
 
     fn count_started(&self) -> usize {
@@ -290,7 +287,7 @@ impl Checkpoints {
         }
         for group in self.running.keys().copied().collect::<Vec<_>>() {
             let is_hung =
-                self.overdue.get(&group).is_some_and(|since_ns| self.clock.elapsed_ns() > since_ns + OVERDUE_NS_MAX);
+                self.overdue.get(&group).is_some_and(|since_ns| self.clock.elapsed_ns() >= since_ns + OVERDUE_NS_MAX);
             self.finish(raft, replicas, group, wait || is_hung);
         }
         self.overdue.retain(|group, _| {

@@ -46,10 +46,6 @@ impl Rewrites {
         !self.queued.is_empty() && self.running.len() < REWRITE_THREADS
     }
 
-    pub(super) fn is_running(&self) -> bool {
-        !self.running.is_empty()
-    }
-
     /// Takes the results of the rewrites that have ended. With `wait`, that is all that were running.
     pub(super) fn finish_running(&mut self, replicas: &mut Replicas, wait: bool, now_ns: u64) {
         for group in std::mem::take(&mut self.running) {

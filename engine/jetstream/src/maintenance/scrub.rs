@@ -20,7 +20,6 @@ use crate::replicas::table::Replicas;
 use crate::replicas::tasks::Apply;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
-use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::wal::Raft;
 
 /// A node requests digests of about `REQUEST_BYTES` per interval, which bounds the reading at 10 MiB/s.
@@ -77,7 +76,7 @@ struct Scan {
 /// The leader's check that it can supply every message, before another replica gives up its files.
 #[derive(Clone, Copy)]
 enum Verification {
-    Running { next: u64, due_ns: u64 },
+    Running { next: u64, awaits_load: bool },
     Complete { at_ns: u64 },
 }
 
@@ -122,10 +121,11 @@ impl Scrubber {
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        let running = self.verifications.values().find_map(|verification| match verification {
-            Verification::Running { due_ns, .. } => Some(*due_ns),
+        let awaits_load = self.verifications.values().find_map(|verification| match verification {
+            Verification::Running { awaits_load, .. } => Some(*awaits_load),
             Verification::Complete { .. } => None,
         });
+        let running = (awaits_load == Some(false)).then_some(0);
         let queued = self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns));
         queued.into_iter().chain(running).chain((!self.scans.is_empty()).then_some(self.rescan_due_ns)).min()
     }
@@ -209,8 +209,7 @@ impl Scrubber {
         for (&group, verification) in &mut self.verifications {
             if let Verification::Running { next: from, .. } = *verification {
                 *verification = match replicas.update(group, |stream, _| stream.verify_loaded(from)).flatten() {
-                    Some(next) if next == from => Verification::Running { next, due_ns: now_ns + LOAD_POLL_NS },
-                    Some(next) => Verification::Running { next, due_ns: now_ns },
+                    Some(next) => Verification::Running { next, awaits_load: next == from },
                     None => Verification::Complete { at_ns: now_ns },
                 };
                 return;
@@ -233,7 +232,7 @@ impl Scrubber {
             Some(Verification::Complete { at_ns }) if now_ns < at_ns + VERIFIED_NS => return true,
             _ => {}
         }
-        self.verifications.insert(group, Verification::Running { next: 0, due_ns: now_ns });
+        self.verifications.insert(group, Verification::Running { next: 0, awaits_load: false });
         false
     }
 

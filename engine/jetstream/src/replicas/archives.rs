@@ -8,7 +8,6 @@ use natsfleet_driver::steps::Activity;
 use crate::exchange::events::EventQueue;
 use crate::interface::{ArchiveChunk, OperationReply};
 use crate::replicas::table::Replicas;
-use crate::storage::background::LOAD_POLL_NS;
 
 /// A request for the messages of a stream up to `last_seq`, and what has been read of them.
 struct Unfinished {
@@ -22,29 +21,36 @@ struct Unfinished {
 /// The chunks that are being read. They take turns.
 pub(crate) struct Archives {
     unfinished: VecDeque<Unfinished>,
-    awaits_disk: bool,
+    /// So many steps in a row have ended for a load.
+    waiting: usize,
     events: Arc<EventQueue>,
 }
 
 impl Archives {
     pub(crate) fn new(events: Arc<EventQueue>) -> Self {
-        Self { unfinished: VecDeque::new(), awaits_disk: false, events }
+        Self { unfinished: VecDeque::new(), waiting: 0, events }
     }
 
     /// Starts to export about `bytes` of messages in backup format.
     pub(crate) fn start(&mut self, group: u32, (next_seq, last_seq): (u64, u64), bytes: usize, request_id: u64) {
         let chunk = ArchiveChunk { next_seq, data: Vec::with_capacity(bytes) };
         self.unfinished.push_back(Unfinished { group, last_seq, bytes, request_id, chunk });
+        self.waiting = 0;
     }
 
-    /// Returns when `advance` must run again.
-    pub(crate) fn due_ns(&self, now_ns: u64) -> Option<u64> {
-        (!self.unfinished.is_empty()).then_some(now_ns + if self.awaits_disk { LOAD_POLL_NS } else { 0 })
+    /// Returns whether a chunk may get further before a load ends.
+    pub(crate) fn has_work(&self) -> bool {
+        self.waiting < self.unfinished.len()
+    }
+
+    pub(crate) fn on_load_ended(&mut self) {
+        self.waiting = 0;
     }
 
     /// Does one step of the next chunk.
     pub(crate) fn advance(&mut self, replicas: &mut Replicas) {
         let Some(mut read) = self.unfinished.pop_front() else { return };
+        let waiting = std::mem::take(&mut self.waiting);
         let _step = Activity::Backup.enter_for(read.group);
         let Some(replica) = replicas.get_mut(read.group) else { return self.events.respond_not_found(read.request_id) };
         let (stream, chunk) = (replica.stream_mut(), &mut read.chunk);
@@ -55,10 +61,10 @@ impl Archives {
                 return replicas.process_effects(read.group);
             }
         };
-        self.awaits_disk = stream.store().awaits_disk();
-        match chunk.next_seq == 0 || chunk.data.len() >= read.bytes {
-            true => self.events.reply(read.request_id, OperationReply::Archive(read.chunk)),
-            false => self.unfinished.push_back(read),
+        if chunk.next_seq == 0 || chunk.data.len() >= read.bytes {
+            return self.events.reply(read.request_id, OperationReply::Archive(read.chunk));
         }
+        self.waiting = if stream.store().awaits_disk() { waiting + 1 } else { 0 };
+        self.unfinished.push_back(read);
     }
 }

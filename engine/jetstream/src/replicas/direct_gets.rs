@@ -19,7 +19,6 @@ use crate::exchange::events::EventQueue;
 use crate::interface::IncidentKind;
 use crate::interface::ReadCounters;
 use crate::replicas::table::Replicas;
-use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::wal::Raft;
 
 /// A replica answers from its own copy after this long without a leader. An election normally ends sooner.
@@ -98,8 +97,6 @@ struct Responder {
     spent_ns: BTreeMap<u32, u64>,
     /// The requests being answered may wait in the queue for the repair or the loading of a message.
     awaits_repair: bool,
-    /// A request of this iteration waits for a message to be loaded.
-    awaits_load: bool,
     clock: Clock,
 }
 
@@ -131,7 +128,6 @@ impl DirectGets {
                 output: Output::default(),
                 spent_ns: BTreeMap::new(),
                 awaits_repair: false,
-                awaits_load: false,
                 clock,
             },
             clock,
@@ -146,7 +142,6 @@ impl DirectGets {
     /// Starts an iteration. More output is allowed if the router has taken the earlier answers.
     pub(crate) fn renew(&mut self, has_output_backlog: bool) {
         self.responder.spent_ns.clear();
-        self.responder.awaits_load = false;
         if !has_output_backlog {
             self.responder.output = Output::default();
         }
@@ -217,7 +212,6 @@ impl DirectGets {
         let is_out_of_time = self.responder.spent_ns.values().any(|spent_ns| *spent_ns >= STREAM_TIME_NS);
         let interval_ns = match self.responder.output.has_waiting {
             true if is_out_of_time => 0,
-            true if self.responder.awaits_load => LOAD_POLL_NS,
             true => OUTPUT_POLL_NS,
             false => POLL_NS,
         };
@@ -335,8 +329,7 @@ impl Responder {
                         match stream.try_direct_get(&request, freshness, self.awaits_repair, effects) {
                             Ok(Some(freshness)) => Ok(freshness),
                             Err(cause) if !self.awaits_repair => Err(cause.refusal()),
-                            postponed => {
-                                self.awaits_load |= postponed.is_ok();
+                            Ok(None) | Err(_) => {
                                 rest = unanswered;
                                 break;
                             }

@@ -12,7 +12,6 @@ use natsfleet_streams::stream::Stream;
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
-use crate::exchange::Exchange;
 use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::storage::background::{drop_later, Pending};
@@ -30,8 +29,6 @@ const CHUNK_BYTES_MIN: usize = 4 << 10;
 const OUTGOING_MAX: usize = 8;
 /// Delay before a failed snapshot is retried.
 const RETRY_NS: u64 = 1_000_000_000;
-/// Interval of the checks for whether a stream is ready for its snapshot, or the next chunk is loaded.
-const POLL_NS: u64 = 1_000_000;
 
 /// A snapshot being sent to a follower.
 struct OutgoingSnapshot {
@@ -63,7 +60,8 @@ pub(crate) struct SnapshotTransfers {
     outgoing: BTreeMap<(u32, PeerId), OutgoingSnapshot>,
     /// Followers waiting for a snapshot.
     queued: VecDeque<(u32, PeerId)>,
-    retry_at_ns: u64,
+    /// After a failure, no snapshot starts before this time.
+    retry_at_ns: Option<u64>,
     /// Streams that have begun a checkpoint for a queued snapshot. One is enough, even if it fails.
     checkpointed: BTreeSet<u32>,
     /// Outgoing snapshots whose next chunk is being loaded from the disk.
@@ -71,7 +69,6 @@ pub(crate) struct SnapshotTransfers {
     incoming: BTreeMap<u32, IncomingSnapshot>,
     storing: BTreeMap<u32, Storing>,
     dirs: StreamDirs,
-    exchange: Arc<Exchange>,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -86,17 +83,16 @@ pub(crate) fn copy(from: &mut Stream<StreamFiles>, to: &mut BlockFiles) -> Resul
 }
 
 impl SnapshotTransfers {
-    pub(crate) fn new(dirs: StreamDirs, exchange: Arc<Exchange>, clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(dirs: StreamDirs, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             outgoing: BTreeMap::new(),
             queued: VecDeque::new(),
-            retry_at_ns: 0,
+            retry_at_ns: None,
             checkpointed: BTreeSet::new(),
             loading: BTreeSet::new(),
             incoming: BTreeMap::new(),
             storing: BTreeMap::new(),
             dirs,
-            exchange,
             clock,
             events,
         }
@@ -172,11 +168,9 @@ impl SnapshotTransfers {
         });
     }
 
-    /// Returns when `advance` next has work.
+    /// Returns when `advance` next has work, unless a load, a checkpoint or a long entry ends before.
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        let poll_ns = || self.clock.elapsed_ns() + POLL_NS;
-        let can_start = !self.queued.is_empty() && self.outgoing.len() < OUTGOING_MAX;
-        (!self.loading.is_empty()).then(poll_ns).or_else(|| can_start.then(|| self.retry_at_ns.max(poll_ns())))
+        self.retry_at_ns
     }
 
     /// Sends the chunks that have been loaded, and starts queued snapshots up to the concurrency limit. `may_replace` says
@@ -191,8 +185,9 @@ impl SnapshotTransfers {
         for (group, to) in std::mem::take(&mut self.loading) {
             self.send_chunk(raft, replicas, group, to);
         }
+        self.retry_at_ns.take_if(|at_ns| *at_ns <= self.clock.elapsed_ns());
         for _ in 0..self.queued.len() {
-            if self.outgoing.len() >= OUTGOING_MAX || self.clock.elapsed_ns() < self.retry_at_ns {
+            if self.outgoing.len() >= OUTGOING_MAX || self.retry_at_ns.is_some() {
                 return;
             }
             let Some((group, to)) = self.queued.pop_front() else { return };
@@ -231,7 +226,7 @@ impl SnapshotTransfers {
     fn retry(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, to: PeerId, fault: &StorageError) {
         self.end(replicas, group, to);
         let now_ns = self.clock.elapsed_ns();
-        self.retry_at_ns = now_ns + RETRY_NS;
+        self.retry_at_ns = Some(now_ns + RETRY_NS);
         raft.restart_snapshot(group, to, now_ns);
         let text = format!("failed to send snapshot of group {group} to node {}: {fault}", to.node);
         self.events.warn(text);
@@ -302,8 +297,6 @@ impl SnapshotTransfers {
             self.incoming.insert(group, IncomingSnapshot { index, files });
         }
         let files = &self.incoming.get(&group).ok_or("first chunk is missing")?.files;
-        let exchange = Arc::clone(&self.exchange);
-        let wake = move || exchange.wake_worker();
         let result = if last {
             let old = replicas.get(group).ok_or("stream was removed")?.stream();
             let (setup, config) = (old.setup().clone(), old.config().clone());
@@ -316,9 +309,9 @@ impl SnapshotTransfers {
                     false => Err(format!("snapshot ends at index {}, expected {index}", stream.applied())),
                 }
             };
-            files.open_later(open, wake)
+            files.open_later(open)
         } else {
-            files.write_later(move |mut files| import_chunk(&mut files, &data).map(|()| None), wake)
+            files.write_later(move |mut files| import_chunk(&mut files, &data).map(|()| None))
         };
         self.storing.insert(group, Storing { index, number, result });
         Ok(())

@@ -1,6 +1,7 @@
 //! A node's background work on stream files: checkpoints, rewrites, opening, removals, writeback and loading (ADR-0062).
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, OnceLock, PoisonError};
 
 use super::task_pool::{wait_for_task, TaskPool};
 use natsfleet_driver::host::{self, HostFile};
@@ -26,8 +27,6 @@ const LOAD_THREADS: usize = 4;
 const LOAD_NICE: i32 = 15;
 /// So do checkpoints, rewrites and the freeing of memory, but less, because a stream waits for an overdue checkpoint.
 const HOUSEKEEPING_NICE: i32 = 5;
-/// The interval at which the worker checks whether a load that it waits for has ended.
-pub(crate) const LOAD_POLL_NS: u64 = 100_000;
 /// Files are written back in pieces of this size.
 pub(super) const WRITEBACK_BYTES: u64 = 1 << 20;
 /// Further writeback requests are dropped. The checkpoint's fsync covers them.
@@ -46,6 +45,23 @@ pub(crate) struct Background {
     urgent_loads: TaskPool,
     writebacks: Arc<AtomicUsize>,
     writing: Arc<Writing>,
+    on_end: Arc<OnEnd>,
+}
+
+/// Wakes the stream worker after each task that it may wait for. A store that no worker runs has nobody to wake.
+#[derive(Default)]
+struct OnEnd(OnceLock<Box<dyn Fn() + Send + Sync>>);
+
+impl OnEnd {
+    fn call(&self) {
+        self.0.get().into_iter().for_each(|wake| wake());
+    }
+}
+
+impl fmt::Debug for OnEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OnEnd")
+    }
 }
 
 /// How many queued or running tasks change the directory of each group.
@@ -132,11 +148,17 @@ impl Default for Background {
             urgent_loads: TaskPool::for_disk("nf-read", LOAD_THREADS),
             writebacks: Arc::default(),
             writing: Arc::default(),
+            on_end: Arc::default(),
         }
     }
 }
 
 impl Background {
+    /// Calls `wake` after each load, and after each task that changes a directory. Only the first call has an effect.
+    pub(super) fn wake_after_tasks(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.on_end.0.get_or_init(|| Box::new(wake));
+    }
+
     /// Runs `write`, which changes the directory of `group`.
     pub(super) fn write_checkpoint(&self, group: u32, write: impl FnOnce() + Send + 'static) {
         self.write(&self.checkpoints, group, write);
@@ -159,13 +181,15 @@ impl Background {
 
     fn write(&self, pool: &TaskPool, group: u32, write: impl FnOnce() + Send + 'static) {
         *lock(&self.writing.groups).entry(group).or_default() += 1;
-        let writing = Arc::clone(&self.writing);
+        let (writing, on_end) = (Arc::clone(&self.writing), Arc::clone(&self.on_end));
         pool.spawn(move || {
             write();
             let mut groups = lock(&writing.groups);
             let others = groups.remove(&group).map(|count| count - 1).filter(|&count| count > 0);
             groups.extend(others.map(|count| (group, count)));
+            drop(groups);
             writing.ended.notify_all();
+            on_end.call();
         });
     }
 
@@ -203,10 +227,15 @@ impl Background {
 
     /// Runs `read`, which may wait for the disk.
     pub(super) fn load(&self, priority: LoadPriority, read: impl FnOnce() + Send + 'static) {
-        match priority {
-            LoadPriority::Low => self.loads.spawn(read),
-            LoadPriority::High => self.urgent_loads.spawn(read),
-        }
+        let pool = match priority {
+            LoadPriority::Low => &self.loads,
+            LoadPriority::High => &self.urgent_loads,
+        };
+        let on_end = Arc::clone(&self.on_end);
+        pool.spawn(move || {
+            read();
+            on_end.call();
+        });
     }
 }
 

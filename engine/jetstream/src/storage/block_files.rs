@@ -184,27 +184,19 @@ impl BlockFiles {
         files
     }
 
-    /// Passes the same files to `write` on another thread, and then calls `on_end`.
-    pub(crate) fn write_later<T: Send + 'static>(
-        &self,
-        write: impl FnOnce(Self) -> T + Send + 'static,
-        on_end: impl FnOnce() + Send + 'static,
-    ) -> Pending<T> {
+    /// Passes the same files to `write` on another thread.
+    pub(crate) fn write_later<T: Send + 'static>(&self, write: impl FnOnce(Self) -> T + Send + 'static) -> Pending<T> {
         let (mut pending, files) = (Pending::default(), self.for_background());
         let task = pending.start(move || write(files));
-        self.background().write_checkpoint(self.group, move || _ = (task(), on_end()));
+        self.background().write_checkpoint(self.group, task);
         pending
     }
 
     /// Like `write_later`, for opening a stream. The stream must then be given files that the worker has opened.
-    pub(crate) fn open_later<T: Send + 'static>(
-        &self,
-        open: impl FnOnce(Self) -> T + Send + 'static,
-        on_end: impl FnOnce() + Send + 'static,
-    ) -> Pending<T> {
+    pub(crate) fn open_later<T: Send + 'static>(&self, open: impl FnOnce(Self) -> T + Send + 'static) -> Pending<T> {
         let (mut pending, files) = (Pending::default(), self.for_opening());
         let task = pending.start(move || open(files));
-        self.background().open(self.group, move || _ = (task(), on_end()));
+        self.background().open(self.group, task);
         pending
     }
 

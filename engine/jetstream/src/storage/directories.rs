@@ -65,6 +65,11 @@ impl StreamDirs {
         }
     }
 
+    /// Has the threads that work on the streams' files call `wake` when they have a result.
+    pub(crate) fn wake_after_tasks(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.background.wake_after_tasks(wake);
+    }
+
     pub(crate) fn index_cache(&self) -> IndexCache {
         lock(self.cache(0)).index_cache()
     }

@@ -3,7 +3,6 @@
 //! Other threads write and open the copy. Meanwhile the stream answers reads and queues its entries for the new group.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::Role;
@@ -97,16 +96,14 @@ impl StreamWorker {
             None | Some(Some(Ok(None))) => {}
             Some(result) => return result.unwrap_or(Ok(None)),
         }
-        let exchange = Arc::clone(&self.exchange);
-        let wake = move || exchange.wake_worker();
         *stored = Some(match stream.next_chunk(export, CHUNK_BYTES).map_err(|error| error.to_string())? {
-            Some(chunk) => files.write_later(move |mut files| import_chunk(&mut files, &chunk).map(|()| None), wake),
+            Some(chunk) => files.write_later(move |mut files| import_chunk(&mut files, &chunk).map(|()| None)),
             None => {
                 let (setup, config) =
                     (StreamSetup { in_memory: false, ..stream.setup().clone() }, stream.config().clone());
                 let open =
                     |files| Stream::open(setup, config, StreamFiles::Disk(files)).map_err(|error| error.to_string());
-                files.open_later(move |files| open(files).map(|(copy, _)| Some(Box::new(copy))), wake)
+                files.open_later(move |files| open(files).map(|(copy, _)| Some(Box::new(copy))))
             }
         });
         Ok(None)

@@ -26,7 +26,6 @@ use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::{is_sole_copy, Raft};
 
 const FINAL_CHECKPOINTS_MAX: usize = 64;
-const POLL_NS: u64 = 2_000_000;
 
 /// What the control plane says about a stream that is to be opened or created.
 pub(super) struct OpenRequest {
@@ -62,8 +61,6 @@ pub(super) struct Lifecycle {
     pub(super) diverged: BTreeSet<u32>,
     /// Group and request IDs of removed streams whose files are not yet deleted.
     removed: Vec<(u32, u64)>,
-    /// A background thread still writes to the directory of one of them.
-    awaits_writes: bool,
     /// The directories that an earlier process left are known to be durable.
     are_dirs_synced: bool,
     clock: Clock,
@@ -103,17 +100,7 @@ pub(super) fn final_checkpoints(replicas: &Replicas) -> Vec<u32> {
 impl Lifecycle {
     pub(super) fn new(dirs: StreamDirs, recovered: BTreeSet<u32>, clock: Clock, events: Arc<EventQueue>) -> Self {
         let (unsynced, diverged, removed) = Default::default();
-        Self {
-            dirs,
-            recovered,
-            unsynced,
-            diverged,
-            removed,
-            awaits_writes: false,
-            are_dirs_synced: false,
-            clock,
-            events,
-        }
+        Self { dirs, recovered, unsynced, diverged, removed, are_dirs_synced: false, clock, events }
     }
 
     /// Returns true once every stream in the WAL has been opened or removed.
@@ -469,15 +456,9 @@ impl Lifecycle {
         self.removed.push((group, request_id));
     }
 
-    /// Returns when to check again whether the background writes of a removed stream have ended.
-    pub(super) fn due_ns(&self) -> Option<u64> {
-        self.awaits_writes.then(|| self.clock.elapsed_ns() + POLL_NS)
-    }
-
     /// Deletes the files of removed streams once the WAL has recorded the removal. The requests are answered when the
     /// files are gone.
     pub(super) fn delete_removed_files(&mut self, raft: &Raft) {
-        self.awaits_writes = false;
         if self.removed.is_empty() || raft.fault().is_some() {
             return;
         }
@@ -492,7 +473,6 @@ impl Lifecycle {
                 false => self.events.reply(request_id, OperationReply::Done(())),
             }
         }
-        self.awaits_writes = !self.removed.is_empty();
         if !with_files.is_empty() {
             let events = Arc::clone(&self.events);
             self.dirs.finish_discards(move || {

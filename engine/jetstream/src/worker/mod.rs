@@ -54,7 +54,6 @@ use crate::replication::membership::MembershipChanges;
 use crate::replication::meta::MetaGroup;
 use crate::replication::peers::Peers;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
-use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::directories::StreamDirs;
 use crate::storage::manifest::Manifest;
 use crate::storage::reserve::Reserve;
@@ -133,6 +132,8 @@ impl StreamWorker {
     ) -> std::io::Result<Self> {
         let manifest = Arc::new(Mutex::new(Manifest::read(&node.directory)?));
         let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest), node.workers.get());
+        let woken = Arc::clone(&exchange);
+        dirs.wake_after_tasks(move || woken.wake_worker());
         dirs.check_versions()?;
         let mut files = WalDir::open(&node.directory.join(WAL_DIRECTORY), node.keys.clone())?;
         files.manifest = Some(Arc::clone(&manifest));
@@ -180,7 +181,7 @@ impl StreamWorker {
             meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
             repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
-            snapshots: SnapshotTransfers::new(dirs.clone(), Arc::clone(&exchange), clock, Arc::clone(&events)),
+            snapshots: SnapshotTransfers::new(dirs.clone(), clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
             transfers: LeaderTransfers::new(clock, Arc::clone(&events)),
             space: DiskSpace::new(clock, Arc::clone(&events)),
@@ -258,6 +259,9 @@ impl StreamWorker {
         if inbox.stop {
             self.state = State::Stopping;
         }
+        if inbox.is_woken {
+            self.archives.on_load_ended();
+        }
         self.direct_gets.renew(self.exchange.has_output_backlog());
         for messages in inbox.intake {
             self.dispatch(&messages);
@@ -307,10 +311,11 @@ impl StreamWorker {
         }
     }
 
-    /// Returns how long the worker may sleep if no input arrives.
+    /// Returns how long the worker may sleep if no input arrives, and no background task ends.
     fn timeout(&mut self) -> Option<Duration> {
         let has_resumed = self.raft.paused().iter().any(|&group| !self.replicas.is_paused(group));
-        if has_resumed || self.replicas.has_work() || self.proposer.has_work(&self.raft, &self.replicas) {
+        let has_work = self.replicas.has_work() || self.archives.has_work();
+        if has_resumed || has_work || self.proposer.has_work(&self.raft, &self.replicas) {
             return Some(Duration::ZERO);
         }
         let deadline = self.replicas.next_due().map(|(deadline, _)| {
@@ -321,9 +326,6 @@ impl StreamWorker {
         let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns(&self.replicas));
         let deadlines = deadlines.chain(self.read_barriers.due_ns());
         let now_ns = self.clock.elapsed_ns();
-        // A stream that is busy here waits for the disk.
-        let loads = self.replicas.has_busy().then_some(now_ns + LOAD_POLL_NS);
-        let deadlines = deadlines.chain(loads).chain(self.archives.due_ns(now_ns));
         let deadlines = deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(now_ns)));
         deadline.into_iter().chain(deadlines).min()
     }
@@ -391,7 +393,6 @@ impl StreamWorker {
             .chain(self.transfers.due_ns())
             .chain(self.space.due_ns())
             .chain(self.checkpoints.due_ns())
-            .chain(self.lifecycle.due_ns())
             .chain(self.reencryption.due_ns())
             .chain([self.file_checks.due_ns()])
             .min()

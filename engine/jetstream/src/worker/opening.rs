@@ -1,7 +1,5 @@
 //! Opens streams for the control plane. Another thread reads the files of a large one (ADR-0062).
 
-use std::sync::Arc;
-
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::api::ApiError;
@@ -39,8 +37,7 @@ impl StreamWorker {
         let open = move |files| Stream::open(setup, config, StreamFiles::Disk(files));
         // An error recurs when the stream is opened.
         if found.files.list().is_ok_and(|files| files.iter().map(|(_, bytes)| bytes).sum::<u64>() >= LARGE_BYTES) {
-            let exchange = Arc::clone(&self.exchange);
-            let result = found.files.open_later(open, move || exchange.wake_worker());
+            let result = found.files.open_later(open);
             return self.opening.push(Opening { request, request_id, found, result });
         }
         self.add_opened(request, request_id, (open(found.files), found.is_damaged));

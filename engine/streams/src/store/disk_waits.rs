@@ -32,7 +32,7 @@ impl LoadPoll {
 }
 
 impl<B: BlockStorage> Store<B> {
-    /// Returns whether the last step has ended for a load. The next one then need not follow at once.
+    /// Returns whether the last step has ended for a load. The next one need not begin before that ends.
     pub fn awaits_disk(&self) -> bool {
         self.awaits_disk.get()
     }

@@ -95,6 +95,7 @@ impl<B: BlockStorage> Stream<B> {
             Query::ConsumerStates { after, limit } => Lookup::Consumers(ConsumerBackups::new(after, limit)),
             _ => return Some(self.query(query, now_ns)),
         };
+        self.store().end_disk_wait();
         let result = self.advance_lookup(&mut lookup, self.begin_read()).ok();
         if result.is_none() {
             self.reads.unfinished.push_back(Read::Query { request_id, lookup: Box::new(lookup) });

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use natsfleet_streams::stream::InboundKind;
 
@@ -47,6 +48,22 @@ fn failed_checkpoint_is_logged_and_releases_nothing() {
     cluster.start(1);
     cluster.open(1, &placement, CONFIG);
     assert_eq!(cluster.messages(1), 20);
+}
+
+#[test]
+fn worker_sleeps_until_the_end_of_a_checkpoint_wakes_it() {
+    let (mut cluster, _) = Cluster::with_stream(1);
+    cluster.checkpoint(1);
+    cluster.publish(10, b"one");
+    start_checkpoints(&mut cluster);
+    let worker = cluster.worker(1);
+    assert!(worker.checkpoints.due_ns().is_none_or(|due_ns| due_ns > worker.clock.elapsed_ns() + 100_000_000));
+    while is_checkpointing(&mut cluster) {
+        let worker = cluster.worker(1);
+        assert!(worker.exchange.take(Some(Duration::from_secs(60))).is_woken);
+        worker.checkpoints.finish_running(&mut worker.raft, &mut worker.replicas, false);
+    }
+    assert!(!needs_checkpoint(&mut cluster));
 }
 
 #[test]
