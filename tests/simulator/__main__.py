@@ -94,6 +94,9 @@ def run_all(scripts: Iterable[Script], *, jobs: int, until_s: float) -> Iterator
         while running:
             yield running.pop(0).get()
             running += [pool.apply_async(run_script, (script,)) for script in itertools.islice(scripts, 1)]
+        # Leaving the block sends SIGTERM, which a worker can miss as it begins to wait for the pool's lock.
+        pool.close()
+        pool.join()
 
 
 def report(result: Result, *, path: str, with_log: bool, is_shrunk: bool) -> None:
