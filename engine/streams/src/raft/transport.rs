@@ -69,9 +69,11 @@ impl Nodes {
         node == self.me || last_contact_ns.is_some_and(|last_contact_ns| now_ns < last_contact_ns + self.timeout_ns)
     }
 
-    /// Returns whether `node` is this node, or has been alive for `margin_ns` and stays so for at least as long.
+    /// Returns whether `node` is this node, or has been sending for `margin_ns` and stays alive for at least as long.
+    ///
+    /// The packets that end a silence may have waited in a buffer, and the connection may have closed behind them.
     pub fn is_in_contact(&self, node: u32, now_ns: u64, margin_ns: u64) -> bool {
-        let is_settled = |peer: &Node| now_ns >= peer.returned_ns + margin_ns;
+        let is_settled = |peer: &Node| peer.last_contact_ns >= Some(peer.returned_ns + margin_ns);
         node == self.me || self.is_alive(node, now_ns + margin_ns) && self.peers.get(&node).is_some_and(is_settled)
     }
 
