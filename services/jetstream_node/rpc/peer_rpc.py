@@ -77,9 +77,8 @@ class PeerRpc:
 
     async def call_leader(self, group: int, call: Rpc[T], *, data: bytes = b"") -> T:
         """Execute a call on the group's leader. Raise ApiError if it fails or no leader responds in time."""
-        # A node that a stream is moving to learns of the leader only after the copy, and must not wait for that.
-        is_joining = call.is_retryable and self._is_joining(group)
-        is_local = self._server.leads_now(group) if is_joining else await self._server.leads(group)
+        is_moving = call.is_retryable and self._is_joining_or_leaving(group)
+        is_local = self._server.leads_now(group) if is_moving else await self._server.leads(group)
         for _ in range(RETRIES_MAX if call.is_retryable else 0):
             try:
                 return await self._call_once(group, call, data, is_local=is_local)
@@ -115,9 +114,10 @@ class PeerRpc:
         if errors:
             raise errors[0]
 
-    def _is_joining(self, group: int) -> bool:
-        assignment = self._meta.machine.by_group.get(group)
-        return assignment is not None and self._file.node_id not in assignment.settled_peers
+    def _is_joining_or_leaving(self, group: int) -> bool:
+        """Such a node may be outside the Raft group, where it hears of no leader however long it waits."""
+        assignment, node_id = self._meta.machine.by_group.get(group), self._file.node_id
+        return assignment is not None and not (node_id in assignment.settled_peers and node_id in assignment.peers)
 
     async def has_leader(self, group: int) -> bool:
         """Return whether a group has a leader that a quorum follows. This waits for no election."""
