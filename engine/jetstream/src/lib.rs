@@ -2,7 +2,7 @@
 //!
 //! It exchanges messages with a forwarding thread of `natsfleet_driver`. The control plane reaches it through [`Streams`].
 //!
-//! A module imports only those to its right, and `clock`:
+//! A module imports only those to its right, and `scheduler` and `clock`:
 //!
 //! ```text
 //! handle > worker > api_reads, maintenance > replication > replicas > exchange > interface > storage
@@ -16,6 +16,7 @@ pub mod interface;
 mod maintenance;
 mod replicas;
 mod replication;
+mod scheduler;
 pub mod storage;
 mod worker;
 

@@ -6,7 +6,7 @@
 mod grants;
 mod responder;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_core::monitoring::Backlog;
@@ -20,6 +20,7 @@ pub(crate) use self::responder::ReadContext;
 use self::responder::{GrantedRead, Responder};
 use crate::clock::Clock;
 use crate::exchange::Exchange;
+use crate::scheduler::{Event, Wait};
 use natsfleet_driver::sys::lock;
 
 /// How long a read waits for the entries that were proposed before it, such as the client's own publishes and acks.
@@ -29,7 +30,7 @@ const BARRIER_NS: u64 = 50_000_000;
 const OUTPUT_BYTES: usize = 128 << 10;
 /// If other traffic keeps the link that busy but not congested, they continue after this time.
 const OUTPUT_WAIT_NS: u64 = 10_000_000;
-/// Interval of the checks while reads wait for the link.
+/// Interval of the checks while reads wait for the link. The kernel does not say when the router has read from it.
 const OUTPUT_POLL_NS: u64 = 200_000;
 
 /// The number of counted requests that each account has made since the control plane last asked.
@@ -57,6 +58,7 @@ struct WaitingRead {
 struct AccountQueue {
     reads: VecDeque<WaitingRead>,
     infos: usize,
+    has_job: bool,
 }
 
 /// The API reads of all accounts.
@@ -69,7 +71,8 @@ pub(crate) struct ApiReads {
     /// The size of each account's answers since `renewed_ns`.
     output: BTreeMap<u32, usize>,
     renewed_ns: u64,
-    due_ns: Option<u64>,
+    /// The accounts with reads that have no barrier yet.
+    received: BTreeSet<u32>,
     pub(crate) counts: AnsweredCounts,
     clock: Clock,
 }
@@ -84,7 +87,7 @@ impl ApiReads {
             queues: BTreeMap::new(),
             output: BTreeMap::new(),
             renewed_ns: 0,
-            due_ns: None,
+            received: BTreeSet::new(),
             counts: AnsweredCounts::default(),
             clock,
         }
@@ -104,6 +107,7 @@ impl ApiReads {
                 ReadOutcome::Declined(request).push(ctx.replicas.outgoing_mut(), account);
                 continue;
             };
+            self.received.insert(account);
             let (queue, is_info) = (self.queues.entry(account).or_default(), read.is_counted());
             let is_full = match is_info {
                 true => queue.infos >= self.info_limit,
@@ -124,13 +128,22 @@ impl ApiReads {
         }
     }
 
-    /// Answers the reads that may proceed. Call after the commands and proposals that arrived with them.
-    pub(crate) fn advance(&mut self, mut ctx: ReadContext<'_>, exchange: &Exchange) {
-        self.due_ns = None;
-        if self.queues.is_empty() {
-            return;
+    /// Decides what the reads since the last call must see. Call after the commands and proposals that arrived with them.
+    /// Returns the accounts that now need a job that calls `advance`.
+    pub(crate) fn admit(&mut self, mut ctx: ReadContext<'_>) -> Vec<u32> {
+        let mut needing_jobs = Vec::new();
+        for account in std::mem::take(&mut self.received) {
+            let Some(mut queue) = self.queues.remove(&account) else { continue };
+            self.set_barriers(&mut ctx, account, &mut queue, self.clock.elapsed_ns());
+            needing_jobs.extend((!std::mem::replace(&mut queue.has_job, true)).then_some(account));
+            self.queues.insert(account, queue);
         }
-        let now_ns = self.clock.elapsed_ns();
+        needing_jobs
+    }
+
+    /// Answers the reads of an account that may proceed. Returns what the others wait for.
+    pub(crate) fn advance(&mut self, mut ctx: ReadContext<'_>, exchange: &Exchange, account: u32) -> Option<Wait> {
+        let (mut queue, now_ns) = (self.queues.remove(&account)?, self.clock.elapsed_ns());
         let has_waited = now_ns >= self.renewed_ns + OUTPUT_WAIT_NS && !exchange.has_output_backlog();
         if has_waited || exchange.queued_output_bytes() < OUTPUT_BYTES {
             self.output.clear();
@@ -139,19 +152,7 @@ impl ApiReads {
             // It measures the link only when it runs.
             exchange.wake_forwarder();
         }
-        let mut queues = std::mem::take(&mut self.queues);
-        queues.retain(|&account, queue| {
-            self.set_barriers(&mut ctx, account, queue, now_ns);
-            let due_ns = self.serve(&mut ctx, account, queue, now_ns);
-            self.due_ns = self.due_ns.into_iter().chain(due_ns).min();
-            !queue.reads.is_empty()
-        });
-        self.queues = queues;
-    }
-
-    /// Returns when `advance` must run again if nothing arrives.
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        self.due_ns
+        self.serve(&mut ctx, account, &mut queue, now_ns).inspect(|_| _ = self.queues.insert(account, queue))
     }
 
     fn set_barriers(&self, ctx: &mut ReadContext<'_>, account: u32, queue: &mut AccountQueue, now_ns: u64) {
@@ -169,14 +170,23 @@ impl ApiReads {
         }
     }
 
-    /// Answers an account's reads in order. Returns when to continue if some remain.
-    fn serve(&mut self, ctx: &mut ReadContext<'_>, account: u32, queue: &mut AccountQueue, now_ns: u64) -> Option<u64> {
+    /// Answers an account's reads in order. Returns what the first of the remaining ones waits for.
+    fn serve(
+        &mut self,
+        ctx: &mut ReadContext<'_>,
+        account: u32,
+        queue: &mut AccountQueue,
+        now_ns: u64,
+    ) -> Option<Wait> {
         let output = self.output.entry(account).or_default();
         let (mut answered, mut counted) = (Backlog::default(), 0);
-        let due_ns = loop {
+        let wait = loop {
             let Some(waiting) = queue.reads.front() else { break None };
+            if waiting.barrier == u64::MAX {
+                break Some(Event::Commit.into());
+            }
             if *output >= OUTPUT_BYTES {
-                break Some(now_ns + OUTPUT_POLL_NS);
+                break Some(Wait::until(now_ns + OUTPUT_POLL_NS));
             }
             let Some(request) = records(&waiting.record).next() else { break None };
             let read = GrantedRead::find(&self.grants, ctx, account, request);
@@ -187,8 +197,8 @@ impl ApiReads {
                 status.applied < waiting.barrier
                     && !read.as_ref().is_some_and(|read| ctx.replicas.is_paused(read.grant.group))
             });
-            if (is_behind || !is_confirmed) && now_ns < waiting.deadline_ns {
-                break Some(waiting.deadline_ns);
+            if let Some(read) = read.as_ref().filter(|_| (is_behind || !is_confirmed) && now_ns < waiting.deadline_ns) {
+                break Some(Event::Advanced(read.grant.group).or_until(waiting.deadline_ns));
             }
             let read = read.filter(|_| is_confirmed && !is_behind);
             match read.and_then(|read| self.responder.answer(ctx.replicas, &read, status.as_ref())) {
@@ -206,6 +216,6 @@ impl ApiReads {
             *lock(&self.counts.0).entry(account).or_default() += counted;
             ReadOutcome::Answered(answered).push(ctx.replicas.outgoing_mut(), account);
         }
-        due_ns
+        wait
     }
 }

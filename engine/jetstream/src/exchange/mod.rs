@@ -51,7 +51,7 @@ pub(crate) struct Inbox {
     pub(crate) requests: Vec<Request>,
     pub(crate) stop: bool,
     /// A background task has ended.
-    pub(crate) is_woken: bool,
+    is_woken: bool,
     /// The worker sleeps, so new input must wake it.
     is_awaited: bool,
 }
@@ -89,6 +89,8 @@ pub(crate) struct Exchange {
     /// Bytes queued since the forwarding thread last drained `outgoing`.
     outgoing_bytes: AtomicUsize,
     congested: AtomicBool,
+    /// The worker must be woken when the forwarding thread takes its output.
+    awaits_room: AtomicBool,
     /// An upper bound of the bytes that the router has not read from the role link.
     link_bytes: AtomicUsize,
     spares: Mutex<Vec<Vec<u8>>>,
@@ -111,6 +113,7 @@ impl Exchange {
             outgoing: Mutex::default(),
             outgoing_bytes: AtomicUsize::new(0),
             congested: AtomicBool::new(false),
+            awaits_room: AtomicBool::new(false),
             link_bytes: AtomicUsize::new(0),
             spares: Mutex::default(),
         })
@@ -246,6 +249,12 @@ impl Exchange {
     pub(crate) fn has_output_backlog(&self) -> bool {
         self.is_congested() || self.outgoing_bytes.load(Ordering::Acquire) > OUTGOING_BACKLOG_BYTES
     }
+
+    /// Has the worker woken at the end of the output's backlog. Returns false if there is none.
+    pub(crate) fn expect_room(&self) -> bool {
+        self.awaits_room.store(true, Ordering::SeqCst);
+        self.is_congested() || self.outgoing_bytes.load(Ordering::SeqCst) > OUTGOING_BACKLOG_BYTES
+    }
 }
 
 impl StreamExchange for Exchange {
@@ -289,8 +298,11 @@ impl StreamExchange for Exchange {
     }
 
     fn take_outgoing(&self) -> Vec<Vec<u8>> {
-        if self.outgoing_bytes.swap(0, Ordering::AcqRel) == 0 {
+        if self.outgoing_bytes.swap(0, Ordering::SeqCst) == 0 {
             return Vec::new();
+        }
+        if self.awaits_room.swap(false, Ordering::SeqCst) {
+            self.wake_worker();
         }
         std::mem::take(&mut *lock(&self.outgoing))
     }

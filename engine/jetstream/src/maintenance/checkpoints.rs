@@ -1,7 +1,7 @@
 //! Checkpoint scheduling. Checkpoints bound the WAL, free the space of removed messages and purge erased messages from
 //! the WAL.
 //!
-//! A checkpoint is written in the background (ADR-0062), and releases WAL entries only once it is durable.
+//! A checkpoint is written in the background, and releases WAL entries only once it is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,14 +9,17 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::store::{StorageError, STEP_WORK};
 
 use super::rewrites::Rewrites;
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::IncidentKind;
+use crate::replicas::jobs::HasPart;
 use crate::replicas::replica::{CheckpointOutcome, Replica};
 use crate::replicas::table::Replicas;
+use crate::scheduler::{Event, Job, Queue, Signals, Wait};
 use crate::storage::wal::{Raft, WalSize, META};
 
 /// WAL bytes between a stream's checkpoints. The interval is extended to at least `COST_MULTIPLE` times the checkpoint
@@ -36,8 +39,6 @@ const OVERDUE_INTERVALS: u64 = 4;
 const OVERDUE_NS_MAX: u64 = 10_000_000_000;
 /// Queued checkpoints wait while this many are being written.
 const RUNNING_MAX: usize = 16;
-/// Time budget for queued checkpoints per iteration.
-const TIME_BUDGET_NS: u64 = 10_000_000;
 /// Interval between space reclamation passes.
 const RECLAIM_NS: u64 = 1_000_000_000;
 /// Bytes released from the reserve for a checkpoint that will free space or advance a secure delete.
@@ -45,9 +46,9 @@ const RELEASED_BYTES: u64 = 2 << 20;
 
 /// How many checkpoints a stream writes in a row. It takes two to release all of its WAL entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rounds {
-    One,
-    Two,
+pub(crate) enum Rounds {
+    One = 1,
+    Two = 2,
 }
 
 /// Returns the space that checkpoints of a stream must free to be worth their own writes.
@@ -63,10 +64,8 @@ fn can_start(replica: &Replica) -> bool {
 pub(crate) struct Checkpoints {
     /// Groups that must checkpoint to release their WAL entries.
     queued: BTreeSet<u32>,
-    /// Groups whose checkpoint starts once their directory has been created.
-    preparing: BTreeMap<u32, Rounds>,
-    /// Groups whose checkpoint is being written.
-    running: BTreeMap<u32, Rounds>,
+    /// The streams that have a job which writes their checkpoints.
+    running: BTreeSet<u32>,
     /// Streams that wait for their checkpoint, and since when.
     overdue: BTreeMap<u32, u64>,
     /// Streams whose checkpoint failed and is tried again.
@@ -80,24 +79,30 @@ pub(crate) struct Checkpoints {
     is_marked: bool,
     must_flush: bool,
     is_flushing: bool,
-    rewrites: Rewrites,
-    has_work: bool,
-    due_ns: u64,
+    pub(super) rewrites: Rewrites,
+    /// Another pass of `reclaim` is needed.
+    must_reclaim: bool,
     /// The results of the latest disk measurement.
     wal_size: WalSize,
     is_disk_full: bool,
+    signals: Signals,
     clock: Clock,
     events: Arc<EventQueue>,
 }
 
 impl Checkpoints {
-    pub(crate) fn new(directory: &Path, wal_size: WalSize, clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(
+        directory: &Path,
+        wal_size: WalSize,
+        signals: Signals,
+        clock: Clock,
+        events: Arc<EventQueue>,
+    ) -> Self {
         let marker = directory.join("erasing");
         let is_marked = marker.exists();
         Self {
             queued: BTreeSet::new(),
-            preparing: BTreeMap::new(),
-            running: BTreeMap::new(),
+            running: BTreeSet::new(),
             overdue: BTreeMap::new(),
             failed: BTreeSet::new(),
             with_garbage: BTreeSet::new(),
@@ -106,18 +111,20 @@ impl Checkpoints {
             is_marked,
             must_flush: is_marked,
             is_flushing: false,
-            rewrites: Rewrites::default(),
-            has_work: true,
-            due_ns: 0,
+            rewrites: Rewrites::new(signals.clone()),
+            must_reclaim: true,
             wal_size,
             is_disk_full: false,
+            signals,
             clock,
             events,
         }
     }
 
     pub(crate) fn reclaim_soon(&mut self) {
-        self.has_work = true;
+        if !std::mem::replace(&mut self.must_reclaim, true) {
+            self.signals.raise(Event::Queued(Queue::Reclamation));
+        }
     }
 
     /// Resumes the rewrites and secure deletes of a newly opened stream. A secure delete that has only the WAL left is
@@ -125,7 +132,7 @@ impl Checkpoints {
     pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64, is_erasing: bool) {
         if is_erasing || (self.is_marked && applied > 0) {
             self.erased.insert(group, applied);
-            self.has_work = true;
+            self.reclaim_soon();
         }
         self.on_changed(group);
     }
@@ -133,18 +140,6 @@ impl Checkpoints {
     /// Has a stream searched for blocks to compact or compress.
     pub(crate) fn on_changed(&mut self, group: u32) {
         self.rewrites.on_changed(group, self.clock.elapsed_ns());
-    }
-
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        if !self.queued.is_empty() && self.count_started() < RUNNING_MAX {
-            return Some(0);
-        }
-        let hung_ns = self.overdue.values().map(|since_ns| since_ns + OVERDUE_NS_MAX);
-        hung_ns.chain(self.has_work.then_some(self.due_ns)).chain(self.rewrites.due_ns()).min()
-    }
-
-    fn count_started(&self) -> usize {
-        self.preparing.len() + self.running.len()
     }
 
     pub(super) fn on_wal_resized(&mut self, wal_size: WalSize) {
@@ -157,81 +152,73 @@ impl Checkpoints {
     }
 
     /// Queues checkpoints for groups whose entries the WAL wants to discard.
-    pub(crate) fn enqueue(&mut self, groups: impl Iterator<Item = u32>) {
-        self.queued.extend(groups);
+    pub(crate) fn enqueue(&mut self, groups: impl IntoIterator<Item = u32>) {
+        for group in groups {
+            self.queued.insert(group);
+            self.signals.raise(Event::Queued(Queue::Checkpoints));
+        }
     }
 
-    /// Accounts for `bytes` of applied entries, and checkpoints the stream if due.
-    pub(crate) fn on_applied(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
-        let Some(replica) = replicas.get_mut(group) else { return };
+    /// Accounts for `bytes` of applied entries, and returns whether the stream is due for a checkpoint.
+    fn record_applied(&mut self, replicas: &mut Replicas, group: u32, bytes: usize) -> bool {
+        let Some(replica) = replicas.get_mut(group) else { return false };
         let logged_bytes = replica.record_logged(bytes);
         if replica.stream_mut().take_erased() {
             self.erased.insert(group, replica.stream().applied());
             self.mark();
-            self.has_work = true;
+            self.reclaim_soon();
         }
         if replica.stream().garbage_bytes() > 0 {
             self.with_garbage.insert(group);
-            self.has_work = true;
+            self.reclaim_soon();
         }
         self.on_changed(group);
         let interval = INTERVAL_BYTES_MAX.min(self.wal_size.segment_bytes * 3 / 2);
         let checkpoint_bytes = replica.stream().checkpoint_bytes();
         let interval = interval.max(checkpoint_bytes * COST_MULTIPLE);
         let has_long_replay = replica.replay_work >= REPLAY_WORK_MAX.max(checkpoint_bytes / BYTES_PER_WORK);
-        if replica.stream().is_checkpointing() {
-            if logged_bytes >= interval * OVERDUE_INTERVALS {
-                self.overdue.entry(group).or_insert(self.clock.elapsed_ns());
-                replicas.set_held(group, true);
-            }
-        } else if logged_bytes >= interval || has_long_replay {
-            self.start(raft, replicas, group, Rounds::One);
+        if !replica.stream().is_checkpointing() {
+            return logged_bytes >= interval || has_long_replay;
         }
-    }
-
-    /// Starts a checkpoint in the background, unless the stream is writing one or needs none.
-    pub(crate) fn start_one(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
-        self.start(raft, replicas, group, Rounds::One);
-    }
-
-    fn start(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
-        let Some(replica) = replicas.get_mut(group).filter(|replica| can_start(replica)) else { return };
-        match replica.stream_mut().prepare_writes() {
-            true => self.start_now(raft, replicas, group, rounds),
-            false => _ = self.preparing.entry(group).or_insert(rounds),
+        if logged_bytes >= interval * OVERDUE_INTERVALS {
+            self.overdue.entry(group).or_insert(self.clock.elapsed_ns());
+            replicas.set_held(group, true);
         }
+        false
     }
 
-    /// Like `start`, but waits for the stream's directory.
-    fn start_now(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
-        let Some(replica) = replicas.get_mut(group).filter(|replica| can_start(replica)) else { return };
-        match replica.start_checkpoint() {
-            Some(written) => self.on_written(raft, replicas, group, rounds, written),
-            None => _ = self.running.insert(group, rounds),
-        }
+    /// Starts a checkpoint in the background, unless the stream needs none. Fails while its directory is being created.
+    fn begin(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) -> Result<(), Event> {
+        let _step = Activity::Checkpoint.enter_for(group);
+        let Some(replica) = replicas.get_mut(group).filter(|replica| can_start(replica)) else { return Ok(()) };
+        replica.stream_mut().prepare_writes().then_some(()).ok_or(Event::Io(group))?;
+        replica.start_checkpoint().into_iter().for_each(|written| self.on_written(raft, replicas, group, written));
+        Ok(())
     }
 
-    /// Handles the result of a stream's background checkpoint, if it has ended or `wait` is set.
-    fn finish(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, wait: bool) {
+    /// Handles the result of a stream's background checkpoint, if it has ended or `wait` is set. Returns false if it goes on.
+    fn finish(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, wait: bool) -> bool {
+        let _step = Activity::Checkpoint.enter_for(group);
         // The stream may have been removed or replaced, or an export may have finished the checkpoint.
         let Some(replica) = replicas.get_mut(group).filter(|replica| replica.stream().is_checkpointing()) else {
-            self.running.remove(&group);
-            return;
+            return true;
         };
-        if let Some(written) = replica.stream_mut().finish_checkpoint(wait) {
-            let rounds = self.running.remove(&group).unwrap_or(Rounds::One);
-            self.on_written(raft, replicas, group, rounds, written);
-        }
+        let written = replica.stream_mut().finish_checkpoint(wait);
+        written.map(|written| self.on_written(raft, replicas, group, written)).is_some()
     }
 
-    fn on_written(
-        &mut self,
-        raft: &mut Raft,
-        replicas: &mut Replicas,
-        group: u32,
-        rounds: Rounds,
-        written: Result<u64, StorageError>,
-    ) {
+    /// Returns what a background checkpoint waits for. After its end, the stream takes entries again.
+    fn await_end(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) -> Option<Wait> {
+        let now_ns = self.clock.elapsed_ns();
+        let hung_ns = self.overdue.get(&group).unwrap_or(&now_ns) + OVERDUE_NS_MAX;
+        if !self.finish(raft, replicas, group, now_ns >= hung_ns) {
+            return Some(Event::Io(group).or_until(hung_ns));
+        }
+        self.overdue.remove(&group).into_iter().for_each(|_| replicas.set_held(group, false));
+        None
+    }
+
+    fn on_written(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, written: Result<u64, StorageError>) {
         let Some(replica) = replicas.get_mut(group) else { return };
         if written == Err(StorageError::Full) {
             // Nothing else may take the space that is released from the reserve.
@@ -242,14 +229,11 @@ impl Checkpoints {
         }
         // The checkpoint may have found a block missing, or failed to delete or overwrite something.
         replicas.notice_damage(group);
-        if rounds == Rounds::Two {
-            self.start(raft, replicas, group, Rounds::One);
-        }
     }
 
     /// Writes a checkpoint and waits for it.
     pub(crate) fn checkpoint(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
-        self.running.remove(&group);
+        let _step = Activity::Checkpoint.enter_for(group);
         self.finish(raft, replicas, group, true);
         let Some(replica) = replicas.get_mut(group) else { return };
         let outcome =
@@ -262,7 +246,7 @@ impl Checkpoints {
         let setup = replica.stream().setup();
         if replica.must_retry_checkpoint() {
             self.failed.insert(setup.group);
-            self.has_work = true;
+            self.reclaim_soon();
         }
         match outcome {
             CheckpointOutcome::Written { released_to } => {
@@ -276,28 +260,6 @@ impl Checkpoints {
         }
     }
 
-    /// Handles the background checkpoints and rewrites that have ended. With `wait`, that is all that were running. Starts
-    /// the checkpoints whose directory has been created.
-    pub(crate) fn finish_running(&mut self, raft: &mut Raft, replicas: &mut Replicas, wait: bool) {
-        for (group, rounds) in std::mem::take(&mut self.preparing) {
-            match wait {
-                true => self.start_now(raft, replicas, group, rounds),
-                false => self.start(raft, replicas, group, rounds),
-            }
-        }
-        for group in self.running.keys().copied().collect::<Vec<_>>() {
-            let is_hung =
-                self.overdue.get(&group).is_some_and(|since_ns| self.clock.elapsed_ns() >= since_ns + OVERDUE_NS_MAX);
-            self.finish(raft, replicas, group, wait || is_hung);
-        }
-        self.overdue.retain(|group, _| {
-            let is_running = self.running.contains_key(group);
-            replicas.set_held(*group, is_running);
-            is_running
-        });
-        self.rewrites.finish_running(replicas, wait, self.clock.elapsed_ns());
-    }
-
     /// Brings both of a stream's checkpoints up to date. A third one overwrites what was securely deleted.
     pub(crate) fn checkpoint_fully(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
         let is_erasing = replicas.get(group).is_some_and(|replica| replica.stream().store().is_erasing());
@@ -308,33 +270,21 @@ impl Checkpoints {
         }
     }
 
-    /// Starts rewrites, and queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
-    pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &mut Replicas, all_open: bool) {
-        let now_ns = self.clock.elapsed_ns();
-        if self.has_work && now_ns >= self.due_ns {
-            self.due_ns = now_ns + RECLAIM_NS;
-            self.reclaim(raft, replicas, all_open, now_ns);
-        }
-        let settled = self.rewrites.run(replicas, now_ns);
+    /// Queues the checkpoints of an idle stream if they free or compress more bytes than they write.
+    pub(super) fn on_settled(&mut self, replicas: &Replicas, group: u32) {
         let is_worthwhile = |replica: &Replica| {
             replica.stream().store().reclaimable_bytes() > if self.is_disk_full { 0 } else { cost_bytes(replica) }
         };
-        self.queued.extend(settled.into_iter().filter(|&group| replicas.get(group).is_some_and(is_worthwhile)));
-        while self.count_started() < RUNNING_MAX {
-            let Some(group) = self.queued.pop_first() else { break };
-            match group {
-                META => self.events.report_incident(META, IncidentKind::CheckpointWanted.bare()),
-                _ if self.is_disk_full => self.checkpoint_fully(raft, replicas, group),
-                // If the stream is writing a checkpoint, the request is repeated while it still applies.
-                _ => self.start(raft, replicas, group, Rounds::Two),
-            }
-            if self.clock.elapsed_ns() > now_ns + TIME_BUDGET_NS {
-                break;
-            }
-        }
+        self.enqueue(replicas.get(group).is_some_and(is_worthwhile).then_some(group));
     }
 
-    fn reclaim(&mut self, raft: &mut Raft, replicas: &Replicas, all_open: bool, now_ns: u64) {
+    /// Queues the checkpoints that free space, and advances secure deletes. `all_open` says that every group in the WAL has
+    /// been opened. Returns what the next pass waits for.
+    pub(crate) fn reclaim(&mut self, raft: &mut Raft, replicas: &Replicas, all_open: bool) -> Wait {
+        if !self.must_reclaim {
+            return Event::Queued(Queue::Reclamation).into();
+        }
+        let (_step, now_ns) = (Activity::Checkpoint.enter(), self.clock.elapsed_ns());
         self.with_garbage
             .retain(|&group| replicas.get(group).is_some_and(|replica| replica.stream().garbage_bytes() > 0));
         let is_worthwhile = |replica: &Replica| {
@@ -363,7 +313,8 @@ impl Checkpoints {
         }
         raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
         let is_wal_erasing = self.is_flushing || self.is_marked && raft.files().is_removing();
-        self.has_work = is_wal_erasing || !self.queued.is_empty();
+        self.must_reclaim = is_wal_erasing || !self.queued.is_empty();
+        self.signals.raise(Event::Queued(Queue::Checkpoints));
         if self.is_marked && !is_wal_erasing && self.erased.is_empty() && all_open {
             // A marker that stays only makes the next start replace the WAL once more.
             self.is_marked = false;
@@ -371,6 +322,7 @@ impl Checkpoints {
                 self.events.warn(format!("{} cannot be removed: {error}", self.marker.display()));
             }
         }
+        Wait::until(now_ns + RECLAIM_NS)
     }
 
     fn mark(&mut self) {
@@ -385,4 +337,52 @@ impl Checkpoints {
             )),
         }
     }
+}
+
+/// Accounts for `bytes` of applied entries, and checkpoints the stream if due.
+pub(crate) fn on_applied(worker: &mut impl HasPart<Checkpoints>, group: u32, bytes: usize) {
+    let (checkpoints, _, replicas) = worker.part();
+    if checkpoints.record_applied(replicas, group, bytes) {
+        start(worker, group, Rounds::One);
+    }
+}
+
+/// Starts checkpoints in the background, unless the stream is writing one or needs none.
+pub(crate) fn start(worker: &mut impl HasPart<Checkpoints>, group: u32, rounds: Rounds) {
+    let (checkpoints, _, replicas) = worker.part();
+    if replicas.get(group).is_some_and(can_start) && checkpoints.running.insert(group) {
+        let owner = replicas.owner(group);
+        worker.spawn(owner, |job| write(job, group, rounds));
+    }
+}
+
+async fn write(job: Job<impl HasPart<Checkpoints>>, group: u32, rounds: Rounds) {
+    for _ in 0..rounds as u8 {
+        while let Err(event) = job.with_part(|checkpoints, raft, replicas| checkpoints.begin(raft, replicas, group)) {
+            job.wait(event).await;
+        }
+        while let Some(wait) = job.with_part(|checkpoints, raft, replicas| checkpoints.await_end(raft, replicas, group))
+        {
+            job.wait(wait).await;
+        }
+        // A snapshot can begin only between two checkpoints.
+        job.with(|worker| worker.run_waiters(Event::Free(group)));
+    }
+    job.with_part(|checkpoints, _, _| {
+        checkpoints.running.remove(&group);
+        checkpoints.signals.raise(Event::Queued(Queue::Checkpoints));
+    });
+}
+
+/// Starts the first of the queued checkpoints. Returns what the next one waits for.
+pub(crate) fn start_next(worker: &mut impl HasPart<Checkpoints>) -> Wait {
+    let (checkpoints, raft, replicas) = worker.part();
+    match (checkpoints.running.len() < RUNNING_MAX).then(|| checkpoints.queued.pop_first()).flatten() {
+        None => return Event::Queued(Queue::Checkpoints).into(),
+        Some(META) => checkpoints.events.report_incident(META, IncidentKind::CheckpointWanted.bare()),
+        Some(group) if checkpoints.is_disk_full => checkpoints.checkpoint_fully(raft, replicas, group),
+        // If the stream is writing a checkpoint, the request is repeated while it still applies.
+        Some(group) => start(worker, group, Rounds::Two),
+    }
+    Wait::YIELD
 }

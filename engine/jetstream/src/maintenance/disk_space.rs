@@ -18,7 +18,7 @@ const MIB: u64 = 1 << 20;
 const STREAM_BYTES: u64 = 64 << 10;
 /// The same for each byte of message IDs in a state file. An eviction writes them twice, so many must make it rare.
 const MESSAGE_ID_MULTIPLE: u64 = 16;
-/// Measurement interval while the thread is awake or a failure lasts.
+/// Measurement interval while the thread is awake.
 const MEASURE_NS: u64 = 100_000_000;
 /// Payload files are written only with this much space left, because a segment does not reserve theirs.
 const AMPLE_BYTES: u64 = 256 * MIB;
@@ -53,10 +53,6 @@ impl DiskSpace {
             clock,
             events,
         }
-    }
-
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        (!self.reported.is_empty()).then_some(self.due_ns)
     }
 
     pub(crate) fn is_full(&self) -> bool {

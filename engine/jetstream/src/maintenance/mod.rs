@@ -4,5 +4,5 @@ pub(crate) mod checkpoints;
 pub(crate) mod disk_space;
 pub(crate) mod reencryption;
 pub(crate) mod repairs;
-mod rewrites;
+pub(crate) mod rewrites;
 pub(crate) mod scrub;

@@ -6,6 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::Notice;
 use natsfleet_streams::store::FileName;
 
@@ -14,6 +15,7 @@ use crate::exchange::events::EventQueue;
 use crate::interface::EncryptionProgress;
 use crate::interface::IncidentKind;
 use crate::replicas::table::Replicas;
+use crate::scheduler::{Event, Queue, Wait};
 use crate::storage::directories::StreamDirs;
 use crate::storage::encryption::{DataKey, FileId, Keys};
 use crate::storage::wal::{Raft, META};
@@ -38,29 +40,13 @@ pub(crate) struct Reencryption {
     is_wal_done: bool,
     /// A failure has been logged, and no stream has been completed since.
     is_failing: bool,
-    due_ns: Option<u64>,
     clock: Clock,
     events: Arc<EventQueue>,
 }
 
 impl Reencryption {
     pub(crate) fn new(dirs: StreamDirs, keys: Keys, clock: Clock, events: Arc<EventQueue>) -> Self {
-        let due_ns = keys.has_keys_to_retire().then_some(0);
-        Self {
-            dirs,
-            keys,
-            groups: None,
-            files: Vec::new(),
-            is_wal_done: false,
-            is_failing: false,
-            due_ns,
-            clock,
-            events,
-        }
-    }
-
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        self.due_ns
+        Self { dirs, keys, groups: None, files: Vec::new(), is_wal_done: false, is_failing: false, clock, events }
     }
 
     /// Replaces the node's keys. If the last one is new, the WAL uses it from its next write on.
@@ -93,14 +79,17 @@ impl Reencryption {
         }
     }
 
-    /// Logs new failures, and rewrites files for a bounded time if that is due.
-    pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &Replicas, is_disk_full: bool) {
+    pub(crate) fn log_failures(&self) {
         self.keys.take_failures().into_iter().for_each(|text| self.events.warn(text));
-        let Some(due_ns) = self.due_ns else { return };
-        let start_ns = self.clock.elapsed_ns();
-        if start_ns < due_ns {
-            return;
+    }
+
+    /// Rewrites files for a bounded time. Returns what the next round waits for.
+    pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &Replicas, is_disk_full: bool) -> Wait {
+        let new_keys = Event::Queued(Queue::Reencryption);
+        if !self.keys.has_keys_to_retire() {
+            return new_keys.into();
         }
+        let (_step, start_ns) = (Activity::Maintenance.enter(), self.clock.elapsed_ns());
         let result = match is_disk_full {
             true => Err(io::ErrorKind::StorageFull.into()),
             false => self.advance(raft, replicas, start_ns),
@@ -111,7 +100,7 @@ impl Reencryption {
             }
             RETRY_NS
         });
-        self.due_ns = Some(self.clock.elapsed_ns() + delay_ns);
+        new_keys.or_until(self.clock.elapsed_ns() + delay_ns)
     }
 
     /// Does one round of work and returns the delay until the next.

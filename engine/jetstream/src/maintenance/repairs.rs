@@ -12,8 +12,8 @@ use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::{Incident, IncidentKind};
 use crate::replicas::table::Replicas;
-use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
+use crate::scheduler::{Event, Signals};
 use crate::storage::directories::StreamDirs;
 use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
@@ -22,8 +22,13 @@ use natsfleet_streams::api::SequenceRange;
 /// Message types, which continue those of the scrubber. The group follows, and then the request or response.
 pub(crate) const REQUEST: u8 = 6;
 const RESPONSE: u8 = 7;
-/// Time budget for repairs per iteration.
-const TIME_BUDGET_NS: u64 = 10_000_000;
+
+/// What a repair needs of the rest of the worker.
+pub(crate) enum Remedy {
+    /// This node should lead the group instead.
+    HandOver(u32),
+    Reopen,
+}
 
 /// The repairs in progress on this node.
 pub(crate) struct Repairs {
@@ -31,6 +36,7 @@ pub(crate) struct Repairs {
     rng: Rng,
     dirs: StreamDirs,
     peers: Peers,
+    signals: Signals,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -54,12 +60,13 @@ fn view_of(raft: &Raft, group: u32, now_ns: u64) -> GroupView {
 }
 
 impl Repairs {
-    pub(crate) fn new(dirs: StreamDirs, peers: Peers, clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { by_group: BTreeMap::new(), rng: Rng::new(clock.seed()), dirs, peers, clock, events }
+    pub(crate) fn new(dirs: StreamDirs, peers: Peers, signals: Signals, clock: Clock, events: Arc<EventQueue>) -> Self {
+        Self { by_group: BTreeMap::new(), rng: Rng::new(clock.seed()), dirs, peers, signals, clock, events }
     }
 
-    pub(crate) fn due_ns(&self, replicas: &Replicas) -> Option<u64> {
-        replicas.repairing().iter().map(|group| self.by_group.get(group).map_or(0, Repair::due_ns)).min()
+    /// Returns when to call `advance`, unless a response arrives before.
+    pub(crate) fn due_ns(&self, group: u32) -> u64 {
+        self.by_group.get(&group).map_or(0, Repair::due_ns)
     }
 
     /// Returns the followers that cannot be repaired by record.
@@ -70,6 +77,7 @@ impl Repairs {
     /// Forgets what was learned about a replica's earlier files.
     pub(crate) fn restart(&mut self, group: u32) {
         self.by_group.remove(&group);
+        self.signals.raise(Event::Io(group));
     }
 
     /// Returns whether a snapshot may replace the files on `node`, which may hold what the leader cannot read.
@@ -102,6 +110,7 @@ impl Repairs {
         if kind == RESPONSE {
             if let Some((repair, stream)) = self.by_group.get_mut(&group).zip(stream) {
                 repair.on_response(stream, node, body);
+                self.signals.raise(Event::Io(group));
             }
         } else if let Some(response) = repair::answer(stream.filter(|_| can_send), raft.term(group), body) {
             self.send(replicas, node, RESPONSE, group, &response);
@@ -130,63 +139,45 @@ impl Repairs {
         (!replayed.must_reopen()).then(|| repair::copy_from(stream, &mut replayed))
     }
 
-    /// Advances the repairs that are due. Returns the groups that were polled, whose streams may have applied entries.
-    pub(crate) fn run(
-        &mut self,
-        raft: &mut Raft,
-        replicas: &mut Replicas,
-        transfers: &mut LeaderTransfers,
-        mut reopen: impl FnMut(&mut Raft, &mut Replicas, u32),
-    ) -> Vec<u32> {
-        let (now_ns, mut polled) = (self.clock.elapsed_ns(), Vec::new());
-        let due_ns = |group| self.by_group.get(group).map_or(0, Repair::due_ns);
-        let mut due: Vec<(u64, u32)> = replicas.repairing().iter().map(|group| (due_ns(group), *group)).collect();
-        due.retain(|(due_ns, _)| *due_ns <= now_ns);
-        due.sort_unstable();
-        for (_, group) in due.into_iter().take_while(|_| self.clock.elapsed_ns() <= now_ns + TIME_BUDGET_NS) {
-            let view = view_of(raft, group, now_ns);
-            let repair = self.by_group.entry(group).or_insert_with(|| Repair::new(self.rng.next_u64(), now_ns));
-            let actions = replicas.update(group, |stream, effects| repair.poll(stream, &view, now_ns, effects));
-            if repair.take_replay_request() {
-                self.copy_from_log(raft, replicas, group);
-            }
-            for action in actions.into_iter().flatten() {
-                let incident = match action {
-                    Action::Send { node, request } => {
-                        self.send(replicas, node, REQUEST, group, &request);
-                        continue;
-                    }
-                    Action::HandOver(node) => {
-                        transfers.start(raft, replicas, group, node);
-                        continue;
-                    }
-                    Action::Reopen => {
-                        reopen(raft, replicas, group);
-                        continue;
-                    }
-                    Action::Found(reason) => Incident { reason, ..IncidentKind::DamageFound.bare() },
-                    Action::Repaired(block) => Incident {
-                        path: block.file.to_string(),
-                        messages: block.messages,
-                        ..IncidentKind::Repaired.bare()
-                    },
-                    Action::Lost(seqs) => Incident {
-                        messages: seqs.len(),
-                        is_leader: view.is_leader,
-                        ranges: seqs
-                            .ranges()
-                            .map(|range| SequenceRange { first: *range.start(), last: *range.end() })
-                            .collect(),
-                        ..IncidentKind::Lost.bare()
-                    },
-                };
-                self.events.report_incident(group, incident);
-            }
-            if replicas.end_repair(group) {
-                self.by_group.remove(&group);
-            }
-            polled.push(group);
+    /// Does one step of a stream's repair, after which the stream may have applied entries.
+    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) -> Vec<Remedy> {
+        let (now_ns, mut remedies) = (self.clock.elapsed_ns(), Vec::new());
+        let view = view_of(raft, group, now_ns);
+        let repair = self.by_group.entry(group).or_insert_with(|| Repair::new(self.rng.next_u64(), now_ns));
+        let actions = replicas.update(group, |stream, effects| repair.poll(stream, &view, now_ns, effects));
+        if repair.take_replay_request() {
+            self.copy_from_log(raft, replicas, group);
         }
-        polled
+        for action in actions.into_iter().flatten() {
+            let incident = match action {
+                Action::Send { node, request } => {
+                    self.send(replicas, node, REQUEST, group, &request);
+                    continue;
+                }
+                Action::HandOver(node) => {
+                    remedies.push(Remedy::HandOver(node));
+                    continue;
+                }
+                Action::Reopen => {
+                    remedies.push(Remedy::Reopen);
+                    continue;
+                }
+                Action::Found(reason) => Incident { reason, ..IncidentKind::DamageFound.bare() },
+                Action::Repaired(block) => {
+                    Incident { path: block.file.to_string(), messages: block.messages, ..IncidentKind::Repaired.bare() }
+                }
+                Action::Lost(seqs) => Incident {
+                    messages: seqs.len(),
+                    is_leader: view.is_leader,
+                    ranges: seqs
+                        .ranges()
+                        .map(|range| SequenceRange { first: *range.start(), last: *range.end() })
+                        .collect(),
+                    ..IncidentKind::Lost.bare()
+                },
+            };
+            self.events.report_incident(group, incident);
+        }
+        remedies
     }
 }

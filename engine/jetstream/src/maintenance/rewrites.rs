@@ -1,57 +1,63 @@
-//! Schedules compaction and compression, which run in the background until a stream has nothing left (ADR-0062).
+//! Schedules compaction and compression, which run in the background until a stream has nothing left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use natsfleet_driver::steps::Activity;
+
+use super::checkpoints::Checkpoints;
+use crate::replicas::jobs::HasPart;
 use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
-use crate::storage::background::REWRITE_THREADS;
+use crate::scheduler::{Event, Job, Queue, Signals, Wait};
 
 /// A stream that has applied no entry for this long is idle.
 const IDLE_NS: u64 = 3_000_000_000;
 /// Interval at which the other streams are searched for work.
 const REVIEW_NS: u64 = 1_000_000_000;
-/// Streams that are searched for work per iteration.
-const SEARCHES_MAX: usize = 64;
 
 /// The streams that may have blocks to rewrite.
 #[derive(Default)]
 pub(super) struct Rewrites {
     /// The streams that are not idle, with the time of their last change.
     changing: BTreeMap<u32, u64>,
-    review_due_ns: u64,
     /// Streams to search for work. They take turns, from `next_group` on.
     queued: BTreeSet<u32>,
     next_group: u32,
     running: BTreeSet<u32>,
-    /// Streams whose entries or files have changed since `run` last returned them.
+    /// Streams whose entries or files have changed since they were last idle with nothing to rewrite.
     unsettled: BTreeSet<u32>,
+    signals: Signals,
 }
 
 impl Rewrites {
+    pub(super) fn new(signals: Signals) -> Self {
+        Self { signals, ..Self::default() }
+    }
+
     pub(super) fn on_changed(&mut self, group: u32, now_ns: u64) {
+        if self.changing.is_empty() {
+            self.signals.raise(Event::Queued(Queue::ChangedStreams));
+        }
         self.changing.insert(group, now_ns);
     }
 
     /// A block is compressed only once a checkpoint has it.
     pub(super) fn on_checkpoint_written(&mut self, group: u32) {
         self.queued.insert(group);
+        self.signals.raise(Event::Queued(Queue::Rewrites));
     }
 
-    /// Returns when `run` next has work, apart from the rewrites that are running.
-    pub(super) fn due_ns(&self) -> Option<u64> {
-        self.can_start().then_some(0).or((!self.changing.is_empty()).then_some(self.review_due_ns))
+    fn take_next(&mut self) -> Option<u32> {
+        let group = *self.queued.range(self.next_group..).next().or(self.queued.first())?;
+        self.next_group = group.wrapping_add(1);
+        self.queued.take(&group)
     }
 
-    fn can_start(&self) -> bool {
-        !self.queued.is_empty() && self.running.len() < REWRITE_THREADS
-    }
-
-    /// Takes the results of the rewrites that have ended. With `wait`, that is all that were running.
-    pub(super) fn finish_running(&mut self, replicas: &mut Replicas, wait: bool, now_ns: u64) {
-        for group in std::mem::take(&mut self.running) {
-            let Some(stream) = replicas.get_mut(group).map(Replica::stream_mut) else { continue };
-            match stream.finish_rewrite(wait) {
-                None if stream.store().is_rewriting() => _ = self.running.insert(group),
+    /// Takes the result of a stream's rewrite. Returns false if that has not ended.
+    fn finish(&mut self, replicas: &mut Replicas, group: u32, now_ns: u64) -> bool {
+        if let Some(stream) = replicas.get_mut(group).map(Replica::stream_mut) {
+            match stream.finish_rewrite(false) {
+                None if stream.store().is_rewriting() => return false,
                 // The next review repeats it.
                 Some(Err(_)) => self.on_changed(group, now_ns),
                 // A checkpoint that the worker waited for may have taken the result.
@@ -62,36 +68,57 @@ impl Rewrites {
             }
             report_damage(replicas, group);
         }
+        self.running.remove(&group);
+        true
     }
+}
 
-    /// Starts rewrites. Returns the idle streams that have none left, each once after it has changed.
-    pub(super) fn run(&mut self, replicas: &mut Replicas, now_ns: u64) -> Vec<u32> {
-        if now_ns >= self.review_due_ns {
-            self.review_due_ns = now_ns + REVIEW_NS;
-            self.queued.extend(self.changing.keys());
-            self.unsettled.extend(self.changing.keys());
-            self.changing.retain(|_, changed_ns| now_ns < *changed_ns + IDLE_NS);
-        }
-        let mut settled = Vec::new();
-        for _ in 0..SEARCHES_MAX {
-            let next = self.queued.range(self.next_group..).next().or(self.queued.first());
-            let Some(&group) = next.filter(|_| self.can_start()) else { break };
-            self.queued.remove(&group);
-            self.next_group = group.wrapping_add(1);
-            let Some(replica) = replicas.get_mut(group).filter(|replica| !replica.is_in_memory()) else {
-                self.unsettled.remove(&group);
-                continue;
-            };
-            let (stream, is_changing) = (replica.stream_mut(), self.changing.contains_key(&group));
-            if stream.start_rewrite(is_changing) || stream.store().is_rewriting() {
-                self.running.insert(group);
-            } else if !is_changing && !stream.is_checkpointing() && self.unsettled.remove(&group) {
-                settled.push(group);
-            }
-            report_damage(replicas, group);
-        }
-        settled
+/// Queues the streams that have changed lately. Returns what the next review waits for.
+pub(crate) fn review(Checkpoints { rewrites, .. }: &mut Checkpoints, now_ns: u64) -> Wait {
+    if rewrites.changing.is_empty() {
+        return Event::Queued(Queue::ChangedStreams).into();
     }
+    rewrites.queued.extend(rewrites.changing.keys());
+    rewrites.unsettled.extend(rewrites.changing.keys());
+    rewrites.changing.retain(|_, changed_ns| now_ns < *changed_ns + IDLE_NS);
+    rewrites.signals.raise(Event::Queued(Queue::Rewrites));
+    Wait::until(now_ns + REVIEW_NS)
+}
+
+/// Rewrites the blocks of the queued streams, one at a time. Each thread for rewrites has such a job.
+pub(crate) async fn rewrite_queued(job: Job<impl HasPart<Checkpoints>>) {
+    loop {
+        let Some(group) = job.with_part(|checkpoints, _, _| checkpoints.rewrites.take_next()) else {
+            job.wait(Event::Queued(Queue::Rewrites)).await;
+            continue;
+        };
+        if job.with_part(|checkpoints, _, replicas| start(checkpoints, replicas, group)) {
+            while !job.with_part(|checkpoints, _, replicas| checkpoints.rewrites.finish(replicas, group, job.now_ns()))
+            {
+                job.wait(Event::Io(group)).await;
+            }
+        }
+        job.wait(Wait::YIELD).await;
+    }
+}
+
+/// Returns false if the stream has nothing to rewrite, or another job waits for its rewrite.
+fn start(checkpoints: &mut Checkpoints, replicas: &mut Replicas, group: u32) -> bool {
+    let (_step, rewrites) = (Activity::Checkpoint.enter_for(group), &mut checkpoints.rewrites);
+    let Some(stream) = replicas.get_mut(group).filter(|replica| !replica.is_in_memory()).map(Replica::stream_mut)
+    else {
+        rewrites.unsettled.remove(&group);
+        return false;
+    };
+    let is_changing = rewrites.changing.contains_key(&group);
+    let is_rewriting =
+        rewrites.running.contains(&group) || stream.start_rewrite(is_changing) || stream.store().is_rewriting();
+    let is_started = is_rewriting && rewrites.running.insert(group);
+    if !is_rewriting && !is_changing && !stream.is_checkpointing() && rewrites.unsettled.remove(&group) {
+        checkpoints.on_settled(replicas, group);
+    }
+    report_damage(replicas, group);
+    is_started
 }
 
 /// Starts the repair of what a rewrite could not read.

@@ -18,8 +18,8 @@ use crate::exchange::events::EventQueue;
 use crate::interface::{Incident, IncidentKind};
 use crate::replicas::table::Replicas;
 use crate::replicas::tasks::Apply;
-use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
+use crate::scheduler::{Event, Queue, Signals, Wait};
 use crate::storage::wal::Raft;
 
 /// A node requests digests of about `REQUEST_BYTES` per interval, which bounds the reading at 10 MiB/s.
@@ -76,7 +76,7 @@ struct Scan {
 /// The leader's check that it can supply every message, before another replica gives up its files.
 #[derive(Clone, Copy)]
 enum Verification {
-    Running { next: u64, awaits_load: bool },
+    Running { next: u64 },
     Complete { at_ns: u64 },
 }
 
@@ -91,6 +91,7 @@ pub(crate) struct Scrubber {
     next_request_ns: u64,
     rescan_due_ns: u64,
     peers: Peers,
+    signals: Signals,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -106,7 +107,7 @@ fn decode_reports(message: &[u8]) -> impl Iterator<Item = DigestReport> + '_ {
 }
 
 impl Scrubber {
-    pub(crate) fn new(peers: Peers, clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(peers: Peers, signals: Signals, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             scans: BTreeMap::new(),
             queue: BTreeSet::new(),
@@ -115,24 +116,16 @@ impl Scrubber {
             next_request_ns: 0,
             rescan_due_ns: RESCAN_NS,
             peers,
+            signals,
             clock,
             events,
         }
     }
 
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        let awaits_load = self.verifications.values().find_map(|verification| match verification {
-            Verification::Running { awaits_load, .. } => Some(*awaits_load),
-            Verification::Complete { .. } => None,
-        });
-        let running = (awaits_load == Some(false)).then_some(0);
-        let queued = self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns));
-        queued.into_iter().chain(running).chain((!self.scans.is_empty()).then_some(self.rescan_due_ns)).min()
-    }
-
     fn enqueue(&mut self, group: u32, due_ns: u64) {
         if self.scans.get_mut(&group).is_some_and(|scan| !std::mem::replace(&mut scan.is_queued, true)) {
             self.queue.insert((due_ns, group));
+            self.signals.raise(Event::Queued(Queue::Digests));
         }
     }
 
@@ -165,18 +158,22 @@ impl Scrubber {
         }
     }
 
-    /// Requests the digests that are due. Those of small streams go together, to share an fsync and their packets.
-    pub(crate) fn request_digests(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool) {
-        let _step = Activity::Scrub.enter();
-        let now_ns = self.clock.elapsed_ns();
-        self.continue_verification(replicas, now_ns);
+    /// Requests the digests that are due, and returns what the next ones wait for.
+    pub(crate) fn scan(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool) -> Wait {
+        let (_step, now_ns) = (Activity::Scrub.enter(), self.clock.elapsed_ns());
         if now_ns >= self.rescan_due_ns {
             self.rescan_due_ns = now_ns + RESCAN_NS;
             self.restart_all(replicas);
         }
-        if now_ns < self.next_request_ns {
-            return;
+        if now_ns >= self.next_request_ns {
+            self.request_digests(raft, replicas, is_disk_full, now_ns);
         }
+        let queued_ns = self.queue.first().map_or(u64::MAX, |(due_ns, _)| self.next_request_ns.max(*due_ns));
+        Event::Queued(Queue::Digests).or_until(queued_ns.min(self.rescan_due_ns))
+    }
+
+    /// The digests of small streams go together, to share an fsync and their packets.
+    fn request_digests(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool, now_ns: u64) {
         let mut bytes = 0;
         while bytes < REQUEST_BYTES && self.queue.first().is_some_and(|(due_ns, _)| *due_ns <= now_ns) {
             let Some((_, group)) = self.queue.pop_first() else { return };
@@ -204,17 +201,18 @@ impl Scrubber {
         }
     }
 
-    /// Verifies one more range for a rebuild that waits.
-    fn continue_verification(&mut self, replicas: &mut Replicas, now_ns: u64) {
+    /// Verifies one more range for a rebuild that waits. Returns what the next one waits for.
+    pub(crate) fn verify(&mut self, replicas: &mut Replicas) -> Wait {
         for (&group, verification) in &mut self.verifications {
-            if let Verification::Running { next: from, .. } = *verification {
-                *verification = match replicas.update(group, |stream, _| stream.verify_loaded(from)).flatten() {
-                    Some(next) => Verification::Running { next, awaits_load: next == from },
-                    None => Verification::Complete { at_ns: now_ns },
-                };
-                return;
-            }
+            let Verification::Running { next: from } = *verification else { continue };
+            let _step = Activity::Scrub.enter_for(group);
+            let next = replicas.update(group, |stream, _| stream.verify_loaded(from)).flatten();
+            let now_ns = self.clock.elapsed_ns();
+            *verification =
+                next.map_or(Verification::Complete { at_ns: now_ns }, |next| Verification::Running { next });
+            return if next == Some(from) { Event::Io(group).or_until(now_ns + REQUEST_NS) } else { Wait::YIELD };
         }
+        Event::Queued(Queue::Verifications).into()
     }
 
     /// Returns whether the leader has just read all of its messages, and otherwise has it do so.
@@ -232,7 +230,8 @@ impl Scrubber {
             Some(Verification::Complete { at_ns }) if now_ns < at_ns + VERIFIED_NS => return true,
             _ => {}
         }
-        self.verifications.insert(group, Verification::Running { next: 0, awaits_load: false });
+        self.verifications.insert(group, Verification::Running { next: 0 });
+        self.signals.raise(Event::Queued(Queue::Verifications));
         false
     }
 
@@ -245,9 +244,9 @@ impl Scrubber {
             if let Some(scan) = self.scans.get_mut(&group).filter(|scan| scan.next == digest.from) {
                 scan.next = digest.next;
                 if !digest.is_last {
-                    scan.is_queued = true;
+                    scan.is_queued = false;
                     self.queue.retain(|(_, queued)| *queued != group);
-                    self.queue.insert((earliest_ns, group));
+                    self.enqueue(group, earliest_ns);
                 }
             }
             let report = DigestReport { group, entry: digest.entry, hash: digest.hash };
@@ -323,15 +322,15 @@ impl Scrubber {
         }
     }
 
-    /// Asks the leader of each differing or `unrepairable` replica for permission to rebuild it. A leader that differs
-    /// from the majority transfers leadership first.
+    /// Asks the leader of each differing or `unrepairable` replica for permission to rebuild it. Returns the groups
+    /// whose leader is here and differs from the majority, and must transfer its leadership first.
     pub(crate) fn request_rebuilds(
         &mut self,
         raft: &Raft,
         replicas: &mut Replicas,
-        transfers: &mut LeaderTransfers,
         unrepairable: impl Iterator<Item = u32>,
-    ) {
+    ) -> Vec<u32> {
+        let mut to_transfer = Vec::new();
         for group in unrepairable.chain(replicas.damaged.clone()) {
             match raft.role(group) {
                 Some(Role::Follower(Some(leader))) => {
@@ -344,13 +343,14 @@ impl Scrubber {
                     // It is now the only copy.
                     replicas.damaged.remove(&group);
                 }
-                Some(Role::Leader) => transfers.start(raft, replicas, group, 0),
+                Some(Role::Leader) => to_transfer.push(group),
                 Some(_) => {}
                 None => {
                     replicas.damaged.remove(&group);
                 }
             }
         }
+        to_transfer
     }
 
     /// Allows a replica to rebuild if the others form a quorum and none of them is rebuilding.

@@ -19,6 +19,7 @@ use crate::exchange::events::EventQueue;
 use crate::interface::IncidentKind;
 use crate::interface::ReadCounters;
 use crate::replicas::table::Replicas;
+use crate::scheduler::{Event, Wait};
 use crate::storage::wal::Raft;
 
 /// A replica answers from its own copy after this long without a leader. An election normally ends sooner.
@@ -27,16 +28,14 @@ const LEADERLESS_NS: u64 = 1_500_000_000;
 const WAIT_NS: u64 = 3_000_000_000;
 /// How long a request waits for the repair of a message. The stream's later requests wait with it.
 const REPAIR_WAIT_NS: u64 = 250_000_000;
-/// Interval of the checks for timeouts and lost probes while requests wait.
-const POLL_NS: u64 = 50_000_000;
+/// Waiting requests are checked for timeouts and lost probes after this time.
+const RECHECK_NS: u64 = 50_000_000;
 /// Limits on the waiting requests of one stream and of the node.
 const STREAM_BYTES_MAX: usize = 8 << 20;
 const NODE_BYTES_MAX: usize = 64 << 20;
 /// A stream, or the node, stops answering after this much output until the router has caught up.
 const STREAM_OUTPUT_BYTES: usize = 2 << 20;
 const NODE_OUTPUT_BYTES: usize = 32 << 20;
-/// Interval of the checks for whether it has.
-const OUTPUT_POLL_NS: u64 = 1_000_000;
 /// A stream stops answering after this long until the next iteration.
 const STREAM_TIME_NS: u64 = 500_000;
 
@@ -74,7 +73,6 @@ struct Queue {
 struct Output {
     by_group: BTreeMap<u32, usize>,
     total: usize,
-    has_waiting: bool,
 }
 
 impl Output {
@@ -152,70 +150,62 @@ impl DirectGets {
         self.forwarded.extend(account.map(|account| (group, account)));
     }
 
-    /// Answers, queues, forwards or refuses newly arrived requests.
-    pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, mut records: &[u8]) {
+    /// Answers, queues, forwards or refuses newly arrived requests. Returns true if the stream now needs a job that calls
+    /// `advance`.
+    pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, mut records: &[u8]) -> bool {
         if let Some(&account) = self.forwarded.get(&group).filter(|_| !replicas.contains(group)) {
-            return forward(replicas, (account, group), records);
+            forward(replicas, (account, group), records);
+            return false;
         }
-        let ticket = replicas.request_read(raft, group, records);
-        if ticket.is_none() && !self.queues.contains_key(&group) {
+        let (ticket, is_first) = (replicas.request_read(raft, group, records), !self.queues.contains_key(&group));
+        if ticket.is_none() && is_first {
             self.responder.awaits_repair = true;
             records = self.responder.respond(replicas, group, records, Outcome::Answer(Freshness::Current));
             if records.is_empty() {
-                return;
+                return false;
             }
         }
-        let queue = self.queues.entry(group).or_default();
-        if queue.bytes >= STREAM_BYTES_MAX || self.bytes >= NODE_BYTES_MAX {
+        if self.queues.get(&group).is_some_and(|queue| queue.bytes >= STREAM_BYTES_MAX) || self.bytes >= NODE_BYTES_MAX
+        {
             self.responder.respond(replicas, group, records, Outcome::Refuse(OVERLOADED));
-            return;
+            return false;
         }
         // The default ticket is always confirmed.
         let (ticket, deadline_ns) = (ticket.unwrap_or_default(), self.clock.elapsed_ns() + WAIT_NS);
+        let queue = self.queues.entry(group).or_default();
         queue.batches.push_back(Batch { ticket, deadline_ns, records: records.to_vec(), done: 0 });
         queue.bytes += records.len();
         self.bytes += records.len();
+        is_first
     }
 
-    /// Responds to the requests that are confirmed or have waited long enough.
-    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
-        self.queues.retain(|&group, queue| {
-            let now_ns = self.clock.elapsed_ns();
-            let confirmed = raft.poll_reads(group, now_ns);
-            while let Some(batch) = queue.batches.front_mut() {
-                let outcome = match batch.ticket <= confirmed && (!queue.was_delayed || raft.is_readable(group)) {
-                    true => Some(Outcome::Answer(Freshness::Current)),
-                    false => match self.forwarded.get(&group).filter(|_| has_left(raft, replicas, group)) {
-                        Some(&account) => Some(Outcome::Forward(account)),
-                        None => unconfirmed_outcome(raft, replicas, group, batch, now_ns),
-                    },
-                };
-                let Some(outcome) = outcome else { break };
-                let waiting = batch.records.get(batch.done..).unwrap_or_default();
-                self.responder.awaits_repair = now_ns + WAIT_NS < batch.deadline_ns + REPAIR_WAIT_NS;
-                let rest = self.responder.respond(replicas, group, waiting, outcome);
-                if !rest.is_empty() && now_ns < batch.deadline_ns {
-                    (batch.done, queue.was_delayed) = (batch.records.len() - rest.len(), true);
-                    break;
-                }
-                self.responder.respond(replicas, group, rest, Outcome::Refuse(OVERLOADED));
-                queue.bytes -= batch.records.len();
-                self.bytes -= batch.records.len();
-                queue.batches.pop_front();
+    /// Responds to a stream's requests that are confirmed or have waited long enough. Returns what the others wait for.
+    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) -> Option<Wait> {
+        let (queue, now_ns) = (self.queues.get_mut(&group)?, self.clock.elapsed_ns());
+        let confirmed = raft.poll_reads(group, now_ns);
+        while let Some(batch) = queue.batches.front_mut() {
+            let outcome = match batch.ticket <= confirmed && (!queue.was_delayed || raft.is_readable(group)) {
+                true => Some(Outcome::Answer(Freshness::Current)),
+                false => match self.forwarded.get(&group).filter(|_| has_left(raft, replicas, group)) {
+                    Some(&account) => Some(Outcome::Forward(account)),
+                    None => unconfirmed_outcome(raft, replicas, group, batch, now_ns),
+                },
+            };
+            let Some(outcome) = outcome else { return Some(Event::Advanced(group).or_until(now_ns + RECHECK_NS)) };
+            let waiting = batch.records.get(batch.done..).unwrap_or_default();
+            self.responder.awaits_repair = now_ns + WAIT_NS < batch.deadline_ns + REPAIR_WAIT_NS;
+            let rest = self.responder.respond(replicas, group, waiting, outcome);
+            if !rest.is_empty() && now_ns < batch.deadline_ns {
+                (batch.done, queue.was_delayed) = (batch.records.len() - rest.len(), true);
+                return Some(self.responder.find_obstacle(replicas, group).or_until(now_ns + RECHECK_NS));
             }
-            !queue.batches.is_empty()
-        });
-    }
-
-    /// Returns when `advance` must run again if no packet arrives.
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        let is_out_of_time = self.responder.spent_ns.values().any(|spent_ns| *spent_ns >= STREAM_TIME_NS);
-        let interval_ns = match self.responder.output.has_waiting {
-            true if is_out_of_time => 0,
-            true => OUTPUT_POLL_NS,
-            false => POLL_NS,
-        };
-        (!self.queues.is_empty()).then(|| self.clock.elapsed_ns() + interval_ns)
+            self.responder.respond(replicas, group, rest, Outcome::Refuse(OVERLOADED));
+            queue.bytes -= batch.records.len();
+            self.bytes -= batch.records.len();
+            queue.batches.pop_front();
+        }
+        self.queues.remove(&group);
+        None
     }
 
     /// Tells the control plane which replicas should start or stop receiving requests.
@@ -287,6 +277,19 @@ fn unconfirmed_outcome(raft: &Raft, replicas: &Replicas, group: u32, batch: &Bat
 }
 
 impl Responder {
+    /// Returns what has kept `respond` from answering all requests.
+    fn find_obstacle(&self, replicas: &Replicas, group: u32) -> Event {
+        if replicas.get(group).is_some_and(|replica| replica.stream().is_busy() || replica.stream().is_reading()) {
+            Event::Free(group)
+        } else if self.output.room(group) == 0 {
+            Event::OutputRoom
+        } else if self.spent_ns.get(&group).is_some_and(|spent_ns| *spent_ns >= STREAM_TIME_NS) {
+            Event::Commit
+        } else {
+            Event::Io(group)
+        }
+    }
+
     /// Responds to the requests in `records`. Returns those whose answers must wait for the router or the
     /// next iteration.
     fn respond<'a>(&mut self, replicas: &mut Replicas, group: u32, records: &'a [u8], outcome: Outcome) -> &'a [u8] {
@@ -349,7 +352,6 @@ impl Responder {
                 }
             }
             self.output.add(group, effects.outgoing.len() - start);
-            self.output.has_waiting |= !rest.is_empty();
             rest
         });
         *spent_ns += self.clock.elapsed_ns() - start_ns;

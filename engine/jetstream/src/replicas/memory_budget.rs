@@ -39,10 +39,16 @@ impl MemoryBudget {
     /// Records what a stream takes now.
     pub(crate) fn record(&mut self, group: u32, storage: Storage, bytes: u64) {
         let limited_bytes = if storage == Storage::Memory { bytes } else { 0 };
-        let before = match bytes {
-            0 => self.footprints.remove(&group),
-            _ => self.footprints.insert(group, Footprint { bytes, limited_bytes }),
-        };
+        let before = self.footprints.insert(group, Footprint { bytes, limited_bytes });
+        self.replace(before, Footprint { bytes, limited_bytes });
+    }
+
+    pub(crate) fn forget(&mut self, group: u32) {
+        let before = self.footprints.remove(&group);
+        self.replace(before, Footprint::default());
+    }
+
+    fn replace(&mut self, before: Option<Footprint>, Footprint { bytes, limited_bytes }: Footprint) {
         let before = before.unwrap_or_default();
         self.used_bytes = self.used_bytes + limited_bytes - before.limited_bytes;
         self.total_bytes = self.total_bytes + bytes - before.bytes;

@@ -3,13 +3,14 @@
 pub(crate) mod archives;
 pub(crate) mod buffer_pool;
 pub(crate) mod direct_gets;
+pub(crate) mod jobs;
 pub(crate) mod led_usage;
 pub(crate) mod memory_budget;
 pub(crate) mod proposer;
+pub(crate) mod queries;
 pub(crate) mod quotas;
-pub(crate) mod read_barriers;
 pub(crate) mod replica;
-mod responses;
+pub(crate) mod steps;
 pub(crate) mod table;
 pub(crate) mod tasks;
 mod workers;

@@ -22,19 +22,13 @@ const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
 const UNCOMMITTED_BYTES_MIN: usize = 6 << 20;
 /// The publishers of a paused stream are throttled once it has queued this much.
 const PAUSED_BYTES_MAX: usize = 2 << 20;
-/// Interval at which the consumer records of a rejected entry are proposed again.
-const RETRY_NS: u64 = 50_000_000;
 /// The acks that nobody waits for join their stream's next entry. Without one, those of all streams share a write after this time.
-const DELAY_NS: u64 = 100_000_000;
+pub(crate) const DELAY_NS: u64 = 100_000_000;
 
 /// Tracks the entries that are complete but not yet in the log.
 pub(crate) struct Proposer {
     /// Streams with queued entries.
     backlogged: BTreeSet<u32>,
-    /// Streams whose open entry holds the consumer records of a rejected one, and when they are proposed again.
-    rejected: BTreeSet<u32>,
-    retry_due_ns: u64,
-    delayed_due_ns: Option<u64>,
     uncommitted_bytes_max: usize,
     /// The format at which the cluster was finalized.
     pub(crate) format: Format,
@@ -47,9 +41,6 @@ impl Proposer {
     pub(crate) fn new(exchange: Arc<Exchange>, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             backlogged: BTreeSet::new(),
-            rejected: BTreeSet::new(),
-            retry_due_ns: 0,
-            delayed_due_ns: None,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             format: Format::V1,
             exchange,
@@ -72,30 +63,9 @@ impl Proposer {
         self.backlogged.iter().any(|&group| self.can_propose(raft, group) && !replicas.is_paused(group))
     }
 
-    /// Returns when `propose_all` must run again if no input arrives.
-    pub(crate) fn due_ns(&mut self, replicas: &Replicas) -> Option<u64> {
-        self.schedule_delayed(replicas);
-        (!self.rejected.is_empty()).then_some(self.retry_due_ns).into_iter().chain(self.delayed_due_ns).min()
-    }
-
-    fn schedule_delayed(&mut self, replicas: &Replicas) {
-        if replicas.has_delayed() {
-            self.delayed_due_ns.get_or_insert_with(|| self.clock.elapsed_ns() + DELAY_NS);
-        }
-    }
-
     /// Proposes the pending entries of all streams and applies those that bypass the WAL.
     pub(crate) fn propose_all(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
-        let mut groups = replicas.take_to_propose();
-        self.schedule_delayed(replicas);
-        if self.delayed_due_ns.take_if(|due_ns| *due_ns <= self.clock.elapsed_ns()).is_some() {
-            groups.append(&mut replicas.take_delayed());
-        }
-        if !self.rejected.is_empty() && self.retry_due_ns <= self.clock.elapsed_ns() {
-            self.retry_due_ns = self.clock.elapsed_ns() + RETRY_NS;
-            groups.append(&mut self.rejected);
-        }
-        for group in groups {
+        for group in replicas.take_to_propose() {
             self.propose(raft, replicas, group);
         }
         self.drain_backlog(raft, replicas);
@@ -160,14 +130,12 @@ impl Proposer {
         };
         replicas.update(group, |stream, effects| stream.reject_entry(&data, &error, effects));
         // The queued entries are rejected next, so the records in the open entry keep their order.
-        if replicas.postpone_proposal(group) {
-            self.rejected.insert(group);
-        }
+        replicas.delay_rejected(group);
     }
 
     /// Applies the entries of unreplicated memory streams.
     pub(crate) fn apply_memory_entries(&self, replicas: &mut Replicas) {
-        for applied in replicas.apply_queued() {
+        for applied in replicas.apply_queued(&[]) {
             replicas.recycle_buffers(applied.entries);
         }
     }

@@ -37,6 +37,8 @@ pub(crate) struct Replica {
     logged_bytes: u64,
     /// The work of applying entries since the last checkpoint, which a replay would do again.
     pub(crate) replay_work: u64,
+    /// The work of the last step that applied entries or continued reads.
+    pub(super) step_work: u64,
     /// Why the last checkpoint failed. The failure has been logged.
     checkpoint_error: Option<StorageError>,
     /// The last write of messages failed, and the failure has been logged.
@@ -68,6 +70,7 @@ impl Replica {
             pending_commands: BTreeSet::new(),
             logged_bytes: 0,
             replay_work: 0,
+            step_work: 0,
             checkpoint_error: None,
             has_write_error: false,
             is_stopped: false,
@@ -127,17 +130,16 @@ impl Replica {
         self.take_unproposed().commands
     }
 
-    pub(super) fn deliver(&mut self, now_ns: i64, effects: &mut Effects) {
+    pub(super) fn deliver(&mut self, work: u64, now_ns: i64, effects: &mut Effects) {
         let start = effects.outgoing.len();
-        self.stream.deliver(now_ns, effects);
+        self.stream.deliver_within(work, now_ns, effects);
         if effects.outgoing.len() > start {
             self.delivered_bytes = effects.outgoing.len() - start;
         }
     }
 
-    /// Estimates the size of the next delivery pass.
-    pub(super) fn expected_delivery_bytes(&self) -> usize {
-        self.delivered_bytes * usize::from(self.stream.has_ready_consumers())
+    pub(super) fn delivered_bytes(&self) -> usize {
+        self.delivered_bytes
     }
 
     pub(super) fn submit_command(

@@ -9,18 +9,15 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use natsfleet_core::collections::hash::Rng;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::role_link::stream_input;
 use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
-use natsfleet_streams::api::{Command, Query, StreamState};
+use natsfleet_streams::api::{Command, Query, QueryReply, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessages};
 use natsfleet_streams::formats::{Format, Rule};
 use natsfleet_streams::raft::ReadTicket;
-use natsfleet_streams::raft::Role;
-use natsfleet_streams::store::STEP_WORK;
-use natsfleet_streams::stream::{
-    Address, ApiError, DueSchedules, Effects, InboundKind, OpenBatches, QueryAnswer, Storage, Stream, SurveyBudget,
-};
+use natsfleet_streams::stream::{Address, ApiError, Effects, InboundKind, OpenBatches, Storage, Stream, SurveyBudget};
 
 use crate::clock::{Clock, Now};
 use crate::exchange::events::{unavailable, EventQueue};
@@ -29,12 +26,13 @@ use crate::interface::StreamEvent;
 use crate::interface::{OperationReply, QuotaUse, Reply, StorageLimits, StreamUsage, SurveyStep};
 use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::memory_budget::MemoryBudget;
+use crate::replicas::queries::find_uncounted;
 use crate::replicas::quotas::{BatchQuota, Quotas};
 use crate::replicas::replica::Replica;
-use crate::replicas::responses::Responses;
-use crate::replicas::tasks::{Apply, Deliver, Entry};
-use crate::replicas::workers::{Loan, Share, Task, Workers};
+use crate::replicas::tasks::Entry;
+use crate::replicas::workers::Workers;
 use crate::replicas::NumberMap;
+use crate::scheduler::Owner;
 use crate::storage::background::drop_later;
 use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
@@ -43,56 +41,58 @@ use crate::storage::wal::Raft;
 const SURVEY_VISITS: usize = 4096;
 /// An entry that nobody waits for is proposed when it has this size.
 const DELAYED_BYTES_MAX: usize = 48 << 10;
-/// The work that the streams of one iteration share when they apply entries. It is less than a step, because a replicated
-/// publish to another stream takes about six iterations.
-const APPLY_WORK: u64 = STEP_WORK / 4;
-/// Each stream gets at least this much.
-const SHARE_WORK_MIN: u64 = STEP_WORK / 16;
 
-struct WaitingQuery {
-    query: Query,
-    request_id: u64,
-}
-
-/// The queries of a stream that have no response yet.
-#[derive(Default)]
-struct OpenQueries {
-    /// They start when the stream is no longer busy.
-    waiting: Vec<WaitingQuery>,
-    /// The request IDs of those that the stream answers in steps.
-    started: BTreeSet<u64>,
+/// Work that a call into a stream has left for a job.
+pub(crate) enum WantedJob {
+    /// The response to a command lacks `num_pending`.
+    Count {
+        group: u32,
+        request_id: u64,
+        reply: Reply,
+    },
+    /// The budget was spent before the stream's timers or deliveries had their turn.
+    Skipped(u32),
+    Repair(u32),
+    /// An entry is delayed, and no earlier one is.
+    DelayedEntries,
 }
 
 /// The open streams and the work that each has pending.
 pub(crate) struct Replicas {
-    by_group: NumberMap<Box<Replica>>,
-    workers: Workers,
+    pub(super) by_group: NumberMap<Box<Replica>>,
+    pub(super) workers: Workers,
     /// The entries for the next `apply_queued`.
-    unapplied: BTreeMap<u32, Vec<Entry>>,
-    effects: Effects,
+    pub(super) unapplied: BTreeMap<u32, Vec<Entry>>,
+    pub(super) effects: Effects,
     /// Buffers of outgoing messages that precede those in `effects`.
-    earlier_output: Vec<Vec<u8>>,
+    pub(super) earlier_output: Vec<Vec<u8>>,
     quotas: Quotas,
     pub(crate) memory: MemoryBudget,
     /// The request that waits for the next change in `quotas`.
     usage_request: Option<u64>,
-    responses: Responses,
     pub(crate) batch_quota: BatchQuota,
     buffer_pool: BufferPool,
     /// Stream timers. An item is stale if its stream has been rescheduled.
-    timers: BinaryHeap<Reverse<(i64, u32)>>,
+    pub(super) timers: BinaryHeap<Reverse<(i64, u32)>>,
     /// Streams that changed since their last delivery pass.
-    touched: BTreeSet<u32>,
+    pub(super) touched: BTreeSet<u32>,
     /// Leaders that deliver nothing until they hear from a quorum.
-    isolated: BTreeSet<u32>,
+    pub(super) isolated: BTreeSet<u32>,
     /// Streams with an entry to propose.
     to_propose: BTreeSet<u32>,
     /// Streams that may have an entry with only acks and deliveries, which nobody waits for.
     delayed: BTreeSet<u32>,
-    /// Streams that are in the middle of a long entry or read.
-    busy: BTreeMap<u32, OpenQueries>,
+    /// Streams whose open entry has the consumer records of one that Raft has rejected. It waits like a delayed entry.
+    rejected: BTreeSet<u32>,
+    has_delay_job: bool,
+    /// Streams that are in the middle of a long entry or read. Each has a job that waits for its turn, or is in `granted`.
+    pub(super) unfinished: BTreeSet<u32>,
+    pub(super) granted: Vec<u32>,
+    /// Streams whose timers and deliveries wait for the turn of their job.
+    pub(super) skipped: BTreeSet<u32>,
+    pub(super) wanted_jobs: Vec<WantedJob>,
     /// Streams that take no entries until another thread has written their files.
-    held: BTreeSet<u32>,
+    pub(super) held: BTreeSet<u32>,
     /// Streams that must be rebuilt from other replicas.
     pub(crate) damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
@@ -101,8 +101,8 @@ pub(crate) struct Replicas {
     pub(crate) reads_locally: bool,
     advisory_ids: Rng,
     /// The time at the start of this iteration.
-    now: Now,
-    clock: Clock,
+    pub(super) now: Now,
+    pub(super) clock: Clock,
     events: Arc<EventQueue>,
 }
 
@@ -117,7 +117,6 @@ impl Replicas {
             quotas: Quotas::default(),
             memory: MemoryBudget::default(),
             usage_request: None,
-            responses: Responses::new(Arc::clone(&events)),
             batch_quota: BatchQuota::default(),
             buffer_pool: BufferPool::default(),
             timers: BinaryHeap::new(),
@@ -125,7 +124,12 @@ impl Replicas {
             isolated: BTreeSet::new(),
             to_propose: BTreeSet::new(),
             delayed: BTreeSet::new(),
-            busy: BTreeMap::new(),
+            rejected: BTreeSet::new(),
+            has_delay_job: false,
+            unfinished: BTreeSet::new(),
+            granted: Vec::new(),
+            skipped: BTreeSet::new(),
+            wanted_jobs: Vec::new(),
             held: BTreeSet::new(),
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
@@ -150,6 +154,17 @@ impl Replicas {
         self.by_group.contains_key(&group)
     }
 
+    /// Returns the owner of a stream's jobs.
+    pub(crate) fn owner(&self, group: u32) -> Owner {
+        self.get(group)
+            .map_or(Owner::NODE, |replica| Owner { account: replica.stream().setup().account, group: Some(group) })
+    }
+
+    /// Returns all work that a stream's store has counted.
+    pub(crate) fn work_of(&self, group: u32) -> u64 {
+        self.get(group).map_or(0, |replica| replica.stream().store().work())
+    }
+
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (u32, &Replica)> {
         self.by_group.iter().map(|(group, replica)| (*group, replica.as_ref()))
     }
@@ -167,7 +182,7 @@ impl Replicas {
     pub(crate) fn remove(&mut self, group: u32) {
         self.touched.remove(&group);
         self.quotas.record_usage(group, None, false);
-        self.memory.record(group, Storage::File, 0);
+        self.memory.forget(group);
         self.report_usage();
         self.batch_quota.record(group, OpenBatches::default());
         if let Some(mut replica) = self.take(group) {
@@ -221,25 +236,33 @@ impl Replicas {
         self.get(group).is_none_or(|replica| !replica.stream().needs_repair()) && self.repairing.remove(&group)
     }
 
-    /// Returns true if a busy stream can go on, a stream awaits a delivery pass or has an entry to propose, or a response
-    /// is incomplete.
+    /// Returns true if the next iteration has something to deliver, propose or apply, or a job to start.
     pub(crate) fn has_work(&self) -> bool {
-        self.busy.keys().any(|&group| self.get(group).is_none_or(|replica| !replica.stream().store().awaits_disk()))
-            || !self.touched.is_empty()
-            || !self.to_propose.is_empty()
-            || self.responses.next_group().is_some()
+        !(self.touched.is_empty()
+            && self.to_propose.is_empty()
+            && self.granted.is_empty()
+            && self.wanted_jobs.is_empty())
+    }
+
+    pub(crate) fn take_wanted_jobs(&mut self) -> Vec<WantedJob> {
+        std::mem::take(&mut self.wanted_jobs)
     }
 
     pub(super) fn take_to_propose(&mut self) -> BTreeSet<u32> {
         std::mem::take(&mut self.to_propose)
     }
 
-    pub(super) fn has_delayed(&self) -> bool {
-        !self.delayed.is_empty()
+    fn start_delay(&mut self) {
+        if !std::mem::replace(&mut self.has_delay_job, true) {
+            self.wanted_jobs.push(WantedJob::DelayedEntries);
+        }
     }
 
-    pub(super) fn take_delayed(&mut self) -> BTreeSet<u32> {
-        std::mem::take(&mut self.delayed)
+    /// Has all delayed entries proposed in the next commit.
+    pub(crate) fn end_delays(&mut self) {
+        self.has_delay_job = false;
+        self.to_propose.append(&mut self.delayed);
+        self.to_propose.append(&mut self.rejected);
     }
 
     /// Has a stream's delayed entry proposed in this iteration, because a read needs it.
@@ -247,9 +270,12 @@ impl Replicas {
         self.to_propose.extend(self.delayed.take(&group));
     }
 
-    /// Leaves a stream's open entry to the caller, unless more is added. Returns false if there is none.
-    pub(super) fn postpone_proposal(&mut self, group: u32) -> bool {
-        self.to_propose.remove(&group)
+    /// Delays a stream's open entry after Raft has rejected the previous one, unless more is added to it.
+    pub(super) fn delay_rejected(&mut self, group: u32) {
+        if self.to_propose.remove(&group) {
+            self.rejected.insert(group);
+            self.start_delay();
+        }
     }
 
     /// Calls `action` on a stream and processes its effects. Returns `None` if the stream is not open.
@@ -267,6 +293,7 @@ impl Replicas {
     /// Processes a stream's effects other than outgoing messages: proposals, usage, timers and events.
     pub(crate) fn process_effects(&mut self, group: u32) {
         self.touched.insert(group);
+        let mut is_unfinished = false;
         if let Some(replica) = self.by_group.get_mut(&group) {
             replica.set_time(self.now, &mut self.effects);
             if !self.effects.propose.is_empty() {
@@ -291,16 +318,10 @@ impl Replicas {
             );
             self.memory.record(group, storage, replica.stream().footprint_bytes());
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
-            if replica.stream().needs_repair() {
-                self.repairing.insert(group);
+            if replica.stream().needs_repair() && self.repairing.insert(group) {
+                self.wanted_jobs.push(WantedJob::Repair(group));
             }
-            if replica.stream().is_busy() || replica.stream().is_reading() {
-                self.busy.entry(group).or_default();
-            }
-            for QueryAnswer { request_id, result } in replica.stream_mut().take_answers() {
-                self.busy.get_mut(&group).into_iter().for_each(|queries| _ = queries.started.remove(&request_id));
-                self.responses.send(group, request_id, result.map(Reply::Query));
-            }
+            is_unfinished = replica.stream().is_busy() || replica.stream().is_reading();
             if let Some(error) = replica.detect_write_error() {
                 self.events.warn(format!("stream {:?} cannot write messages: {error}", replica.stream().setup().name));
             }
@@ -309,10 +330,20 @@ impl Replicas {
             }
             self.effects.send_message_advisories(replica.stream().setup(), &mut self.advisory_ids, self.now.wall_ns());
         }
+        if is_unfinished {
+            self.on_unfinished(group);
+        }
+        if !self.delayed.is_empty() {
+            self.start_delay();
+        }
         self.report_usage();
         self.effects.propose.clear();
         for (request_id, result) in self.effects.responses.drain(..) {
-            self.responses.send(group, request_id, result.map(Reply::Command));
+            let mut result = result.map(Reply::Command);
+            match (result.as_mut().ok().and_then(find_uncounted).is_some(), result) {
+                (true, Ok(reply)) => self.wanted_jobs.push(WantedJob::Count { group, request_id, reply }),
+                (_, result) => self.events.respond(request_id, result),
+            }
         }
         self.events.push(
             self.effects.events.drain(..).map(|notification| StreamEvent::StreamNotified { group, notification }),
@@ -381,105 +412,6 @@ impl Replicas {
         }
     }
 
-    /// Adds a stream's next entry to those that `apply_queued` applies.
-    pub(crate) fn queue_entry(&mut self, group: u32, entry: Entry) {
-        self.unapplied.entry(group).or_default().push(entry);
-    }
-
-    /// Returns a stream's entries that wait for `apply_queued`.
-    pub(crate) fn queued_entries(&self, group: u32) -> impl Iterator<Item = &[u8]> {
-        self.unapplied.get(&group).into_iter().flatten().map(|entry| entry.data.as_slice())
-    }
-
-    /// Applies the queued entries, and returns them by stream.
-    pub(crate) fn apply_queued(&mut self) -> Vec<Apply> {
-        let work = (APPLY_WORK / self.unapplied.len().max(1) as u64).max(SHARE_WORK_MIN);
-        let queued = std::mem::take(&mut self.unapplied).into_iter();
-        let task = |(group, entries)| {
-            let backlog_bytes = self.get(group).map_or(0, |replica| replica.stream().backlog_bytes());
-            Apply { group, now: self.now, entries, backlog_bytes, work, digests: Vec::new() }
-        };
-        self.run(queued.map(task).collect())
-    }
-
-    /// Has the next `apply_queued` do a step of each busy stream.
-    pub(crate) fn queue_busy(&mut self) {
-        self.busy.keys().for_each(|&group| _ = self.unapplied.entry(group).or_default());
-    }
-
-    pub(crate) fn has_busy(&self) -> bool {
-        !self.busy.is_empty()
-    }
-
-    /// Runs the queries of the streams that are no longer busy, and returns those streams.
-    pub(crate) fn take_caught_up(&mut self) -> Vec<u32> {
-        let caught_up: Vec<u32> = self.busy.keys().copied().filter(|&group| !self.is_busy(group)).collect();
-        for &group in &caught_up {
-            let OpenQueries { waiting, started } = self.busy.remove(&group).unwrap_or_default();
-            match self.get(group).is_some_and(|replica| replica.stream().is_reading()) {
-                true => _ = self.busy.insert(group, OpenQueries { waiting: Vec::new(), started }),
-                // The stream that started them has been removed or replaced.
-                false => self.events.fail_requests(started),
-            }
-            for WaitingQuery { query, request_id } in waiting {
-                self.query(group, query, request_id);
-            }
-        }
-        caught_up
-    }
-
-    /// Returns whether a stream has committed entries that it is still applying.
-    pub(crate) fn is_busy(&self, group: u32) -> bool {
-        !self.busy.is_empty() && self.get(group).is_some_and(|replica| replica.stream().is_busy())
-    }
-
-    /// Starts or ends a time in which a stream takes no entries.
-    pub(crate) fn set_held(&mut self, group: u32, is_held: bool) {
-        self.held.remove(&group);
-        self.held.extend(is_held.then_some(group));
-    }
-
-    /// Returns whether a stream's further entries must wait, in the leader's queue or in the log.
-    pub(crate) fn is_paused(&self, group: u32) -> bool {
-        self.is_busy(group) || self.held.contains(&group)
-    }
-
-    /// Returns the streams that are paused.
-    pub(crate) fn paused(&self) -> BTreeSet<u32> {
-        self.busy.keys().filter(|&&group| self.is_busy(group)).chain(&self.held).copied().collect()
-    }
-
-    /// Runs tasks on different streams, in parallel if that is faster, and processes their effects. Returns the tasks of
-    /// the streams that are open.
-    fn run<T: Task>(&mut self, mut tasks: Vec<T>) -> Vec<T> {
-        let mut started = Vec::new();
-        for (thread, tasks) in self.workers.split_off(&mut tasks) {
-            let loans = tasks.into_iter().filter_map(|task| {
-                let effects = Effects { queued_bytes: self.effects.queued_bytes, ..Effects::default() };
-                Some(Loan { replica: self.by_group.remove(&task.group())?, task, effects })
-            });
-            started.push(self.workers.start(thread, Share { loans: loans.collect(), outgoing: Vec::new() }));
-        }
-        tasks.retain_mut(|task| {
-            let Some(replica) = self.by_group.get_mut(&task.group()) else { return false };
-            task.run(replica, &mut self.effects);
-            self.process_effects(task.group());
-            true
-        });
-        for Share { loans, outgoing } in started.into_iter().map(|share| share.wait()) {
-            if !outgoing.is_empty() {
-                self.earlier_output.push(std::mem::replace(&mut self.effects.outgoing, outgoing));
-            }
-            for Loan { task, replica, effects } in loans {
-                self.by_group.insert(task.group(), replica);
-                self.effects.add_all_but_outgoing(effects);
-                self.process_effects(task.group());
-                tasks.push(task);
-            }
-        }
-        tasks
-    }
-
     /// Proposes a command to a stream that this node leads. The response is sent on commit.
     pub(crate) fn command(&mut self, raft: &Raft, group: u32, command: Command, request_id: u64) {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
@@ -490,27 +422,28 @@ impl Replicas {
         self.process_effects(group);
     }
 
-    /// Runs a query on a stream. Most wait until that is not busy.
-    pub(crate) fn query(&mut self, group: u32, query: Query, request_id: u64) {
-        let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
-        if replica.stream().is_busy() && query.waits_for_entries() {
-            return self.busy.entry(group).or_default().waiting.push(WaitingQuery { query, request_id });
-        }
+    /// Runs a query on a stream. Returns `None` if the stream answers it in steps.
+    pub(super) fn start_query(
+        &mut self,
+        group: u32,
+        query: Query,
+        request_id: u64,
+    ) -> Option<Result<QueryReply, ApiError>> {
+        let _step = Activity::Query.enter_for(group);
+        let Some(replica) = self.by_group.get_mut(&group) else { return Some(Err(ErrorCode::StreamNotFound.into())) };
         let result = replica.stream_mut().start_query(query, request_id, self.now.timer_ns);
         self.notice_damage(group);
-        match result {
-            Some(result) => self.responses.send(group, request_id, result.map(Reply::Query)),
-            None => _ = self.busy.entry(group).or_default().started.insert(request_id),
+        if result.is_none() {
+            self.on_unfinished(group);
         }
+        result
     }
 
-    /// Does one step of the work that an incomplete response waits for.
-    pub(crate) fn continue_responses(&mut self) {
-        let Some(group) = self.responses.next_group() else { return };
-        let _step = Activity::Query.enter_for(group);
-        self.responses
-            .continue_next(self.by_group.get_mut(&group).map(|replica| replica.stream_mut()), self.now.timer_ns);
-        self.notice_damage(group);
+    /// Lets the consumers and timers of a stream go on that have waited for another thread to load a message.
+    pub(crate) fn on_loaded(&mut self, group: u32) {
+        if self.by_group.get_mut(&group).is_some_and(|replica| replica.stream_mut().on_loaded()) {
+            self.process_effects(group);
+        }
     }
 
     /// Returns the state of a stream that is open.
@@ -575,69 +508,6 @@ impl Replicas {
             let groups: Vec<u32> = self.by_group.keys().copied().collect();
             groups.into_iter().for_each(|group| self.process_effects(group));
         }
-    }
-
-    /// Returns the deadline and group of the earliest stream timer.
-    pub(crate) fn next_due(&mut self) -> Option<(i64, u32)> {
-        while let Some(&Reverse((deadline, group))) = self.timers.peek() {
-            if self.by_group.get(&group).is_some_and(|replica| replica.is_scheduled_at(deadline)) {
-                return Some((deadline, group));
-            }
-            self.timers.pop();
-        }
-        None
-    }
-
-    /// Fires the stream timers that are due, and returns the scheduled messages to propose.
-    pub(crate) fn tick(&mut self) -> Vec<(u32, DueSchedules)> {
-        let (mut expired, mut scheduled) = (Vec::new(), Vec::new());
-        while let Some((_, group)) = self.next_due().filter(|&(at, _)| at <= self.now.timer_ns) {
-            self.timers.pop();
-            if let Some(replica) = self.by_group.get_mut(&group) {
-                replica.on_timer_fired();
-            }
-            expired.push(group);
-        }
-        for group in expired {
-            note_group(group);
-            if let Some(replica) = self.by_group.get_mut(&group) {
-                replica.stream_mut().tick(self.now.timer_ns, &mut self.effects);
-                scheduled.extend(replica.stream_mut().due_schedules(self.now.timer_ns).map(|due| (group, due)));
-            }
-            self.process_effects(group);
-        }
-        scheduled
-    }
-
-    /// Delivers messages to the consumers of changed streams. After congestion, `deliver_all` catches up.
-    pub(crate) fn deliver(&mut self, raft: &Raft, is_congested: bool) {
-        if is_congested {
-            self.touched.clear();
-            return;
-        }
-        let now_ns = self.clock.elapsed_ns();
-        self.isolated.retain(|&group| {
-            let is_unchanged = raft.is_isolated(group, now_ns) && raft.role(group) == Some(Role::Leader);
-            self.touched.extend((!is_unchanged).then_some(group));
-            is_unchanged
-        });
-        let mut tasks = Vec::new();
-        for group in std::mem::take(&mut self.touched) {
-            let Some(replica) = self.by_group.get_mut(&group) else { continue };
-            if replica.is_leader() {
-                let is_isolated = replica.stream().visible_consumers() > 0 && raft.is_isolated(group, now_ns);
-                self.isolated.extend(is_isolated.then_some(group));
-                replica.stream_mut().set_isolated(is_isolated);
-            }
-            tasks.push(Deliver { group, now_ns: self.now.timer_ns, expected_bytes: replica.expected_delivery_bytes() });
-        }
-        self.run(tasks);
-        self.touched.clear();
-    }
-
-    /// Schedules delivery for all streams after congestion ends.
-    pub(crate) fn deliver_all(&mut self) {
-        self.touched.extend(self.by_group.keys());
     }
 
     /// Ends all waiting pull requests at shutdown.

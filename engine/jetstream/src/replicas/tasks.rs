@@ -23,8 +23,6 @@ pub(crate) struct Apply {
     pub entries: Vec<Entry>,
     /// The size of the entries that earlier steps have left.
     pub backlog_bytes: usize,
-    /// The work after which the stream pauses.
-    pub work: u64,
     /// The digests that the entries have produced.
     pub digests: Vec<Digest>,
 }
@@ -38,12 +36,12 @@ impl Task for Apply {
         self.backlog_bytes + self.entries.iter().map(|entry| entry.data.len()).sum::<usize>()
     }
 
-    fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
+    fn run(&mut self, replica: &mut Replica, work: u64, effects: &mut Effects) {
         let _step = Activity::Apply.enter_for(self.group);
         replica.set_time(self.now, effects);
         let stream = replica.stream_mut();
         let work_before = stream.store().work();
-        let (step, mut known) = (stream.store().begin_step(self.work), stream.applied());
+        let (step, mut known) = (stream.store().begin_step(work), stream.applied());
         let mut collect_digest = |stream: &Stream<StreamFiles>| {
             if let Some(digest) =
                 stream.last_scan().filter(|digest| (known + 1..=stream.applied()).contains(&digest.entry))
@@ -60,7 +58,8 @@ impl Task for Apply {
         }
         stream.continue_applying(step, effects);
         collect_digest(stream);
-        replica.replay_work += replica.stream().store().work().saturating_sub(work_before);
+        replica.step_work = replica.stream().store().work().saturating_sub(work_before);
+        replica.replay_work += replica.step_work;
     }
 }
 
@@ -69,6 +68,8 @@ pub(super) struct Deliver {
     pub group: u32,
     pub now_ns: i64,
     pub expected_bytes: usize,
+    /// The budget was spent before the stream's ready consumers had their turn.
+    pub is_skipped: bool,
 }
 
 impl Task for Deliver {
@@ -80,8 +81,9 @@ impl Task for Deliver {
         self.expected_bytes
     }
 
-    fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
+    fn run(&mut self, replica: &mut Replica, work: u64, effects: &mut Effects) {
         let _step = Activity::Deliver.enter_for(self.group);
-        replica.deliver(self.now_ns, effects);
+        replica.deliver(work, self.now_ns, effects);
+        self.is_skipped = work == 0 && replica.stream().has_ready_consumers();
     }
 }

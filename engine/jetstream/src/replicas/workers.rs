@@ -22,7 +22,23 @@ pub(super) trait Task: Send + 'static {
     /// Estimates the size of the messages that `run` handles.
     fn bytes(&self) -> usize;
 
-    fn run(&mut self, replica: &mut Replica, effects: &mut Effects);
+    /// Pauses after about `work`, which may be zero.
+    fn run(&mut self, replica: &mut Replica, work: u64, effects: &mut Effects);
+}
+
+/// The work that one thread may still do in a phase, and the most that one task gets.
+#[derive(Clone, Copy)]
+pub(super) struct Budget {
+    pub left: u64,
+    pub each: u64,
+}
+
+impl Budget {
+    pub(super) fn run(&mut self, task: &mut impl Task, replica: &mut Replica, effects: &mut Effects) {
+        let work_before = replica.stream().store().work();
+        task.run(replica, self.each.min(self.left), effects);
+        self.left = self.left.saturating_sub(replica.stream().store().work().saturating_sub(work_before));
+    }
 }
 
 /// A task with the replica that it was lent, and its effects other than outgoing messages.
@@ -39,10 +55,10 @@ pub(super) struct Share<T> {
 }
 
 impl<T: Task> Share<T> {
-    fn run(&mut self) {
+    fn run(&mut self, mut budget: Budget) {
         for Loan { task, replica, effects } in &mut self.loans {
             std::mem::swap(&mut effects.outgoing, &mut self.outgoing);
-            task.run(replica, effects);
+            budget.run(task, replica, effects);
             std::mem::swap(&mut effects.outgoing, &mut self.outgoing);
         }
     }
@@ -86,12 +102,12 @@ impl Workers {
         shares.into_iter().skip(1).enumerate().filter(|(_, share)| !share.is_empty()).collect()
     }
 
-    pub(super) fn start<T: Task>(&self, thread: usize, mut share: Share<T>) -> Started<T> {
+    pub(super) fn start<T: Task>(&self, thread: usize, mut share: Share<T>, budget: Budget) -> Started<T> {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.threads[thread].spawn(move || {
             steps::watch_this_thread(SharedThread::StreamWorker);
             let _step = Activity::Other.enter();
-            share.run();
+            share.run(budget);
             // The receiver waits for this.
             let _sent = sender.send(share);
         });
@@ -114,7 +130,7 @@ mod tests {
             self.1 * SHARE_BYTES_MIN / 2
         }
 
-        fn run(&mut self, _: &mut Replica, _: &mut Effects) {}
+        fn run(&mut self, _: &mut Replica, _: u64, _: &mut Effects) {}
     }
 
     /// Returns the groups that each thread gets, for groups with the given number of half shares.

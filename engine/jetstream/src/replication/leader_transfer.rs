@@ -6,44 +6,36 @@ use std::sync::Arc;
 
 use natsfleet_streams::raft::{PeerId, RaftStatus, Role};
 
-use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
 use crate::interface::StreamEvent;
-use crate::replicas::replica::Replica;
+use crate::replicas::jobs::HasPart;
 use crate::replicas::table::Replicas;
+use crate::scheduler::{Event, Job, JobId, Owner};
 use crate::storage::wal::Raft;
 
 /// How long a transfer waits for the control plane, whose own waits are shorter.
 const PREPARE_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long it waits for the accepted entries to be applied, then for the flush, and how long Raft attempts the transfer.
 const STEP_TIMEOUT_NS: u64 = 1_000_000_000;
-const POLL_NS: u64 = 1_000_000;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// The control plane stops the group's input.
-    Preparing,
-    /// The leader applies its log up to this index, which is known once no entry is queued.
-    Settling(Option<u64>),
-    /// The control plane waits until the republished messages have reached their routers.
-    Flushing,
-    Started,
+/// The control plane has stopped a group's input, or flushed its output.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Prepared {
+    pub forwards_pulls: bool,
 }
 
 /// A leadership transfer in progress.
-#[derive(Debug, Clone, Copy)]
 struct LeaderTransfer {
+    job: JobId,
     node: u32,
-    phase: Phase,
-    /// When the phase ends at the latest.
-    until_ns: u64,
+    prepared: Option<Prepared>,
 }
 
 /// The transfers in progress, at most one per group.
 pub(crate) struct LeaderTransfers {
     transfers: BTreeMap<u32, LeaderTransfer>,
-    clock: Clock,
+    exchange: Arc<Exchange>,
     events: Arc<EventQueue>,
 }
 
@@ -59,96 +51,123 @@ fn pick_transferee(raft: &Raft, group: u32, node: u32, now_ns: u64) -> Option<Pe
 }
 
 impl LeaderTransfers {
-    pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { transfers: BTreeMap::new(), clock, events }
+    pub(crate) fn new(exchange: Arc<Exchange>, events: Arc<EventQueue>) -> Self {
+        Self { transfers: BTreeMap::new(), exchange, events }
     }
 
     pub(crate) fn is_transferring(&self, group: u32) -> bool {
         self.transfers.contains_key(&group)
     }
 
-    /// Starts to transfer leadership to `node`, or to the most up-to-date follower if it is 0.
-    pub(crate) fn start(&mut self, raft: &Raft, replicas: &mut Replicas, group: u32, node: u32) {
-        let now_ns = self.clock.elapsed_ns();
-        if let Some(transfer) = self.transfers.get_mut(&group) {
-            transfer.node = if node == 0 { transfer.node } else { node };
-            return;
+    /// Returns false if no new transfer begins. One that is in progress then goes to `node`, unless that is 0.
+    fn begin(&mut self, raft: &Raft, group: u32, transfer: LeaderTransfer, now_ns: u64) -> bool {
+        if let Some(running) = self.transfers.get_mut(&group) {
+            running.node = if transfer.node == 0 { running.node } else { transfer.node };
+            return false;
         }
-        if raft.role(group) != Some(Role::Leader) || pick_transferee(raft, group, node, now_ns).is_none() {
-            return;
+        if raft.role(group) != Some(Role::Leader) || pick_transferee(raft, group, transfer.node, now_ns).is_none() {
+            return false;
         }
-        replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
-        self.transfers
-            .insert(group, LeaderTransfer { node, phase: Phase::Preparing, until_ns: now_ns + PREPARE_TIMEOUT_NS });
-        self.events.push([StreamEvent::TransferChanged { group, is_active: true }]);
+        self.transfers.insert(group, transfer);
+        true
     }
 
-    /// Continues a transfer whose input the control plane has stopped, or whose output it has flushed.
-    pub(crate) fn proceed(&mut self, replicas: &mut Replicas, group: u32, forwards_pulls: bool) {
-        let Some(transfer) = self.transfers.get_mut(&group) else { return };
-        let now_ns = self.clock.elapsed_ns();
-        match transfer.phase {
-            Phase::Preparing => {
-                (transfer.phase, transfer.until_ns) = (Phase::Settling(None), now_ns + STEP_TIMEOUT_NS);
-                replicas.update(group, |stream, _| stream.set_forwarding_pulls(forwards_pulls));
-            }
-            Phase::Flushing => transfer.until_ns = now_ns,
-            Phase::Settling(_) | Phase::Started => {}
-        }
-    }
-
-    /// Forgets the transfer of a group that this node no longer leads.
-    pub(crate) fn on_stepped_down(&mut self, group: u32) {
-        self.transfers.remove(&group);
-    }
-
-    /// Returns when `advance` next has work.
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        let due_ns = |transfer: &LeaderTransfer| match transfer.phase {
-            Phase::Settling(_) => self.clock.elapsed_ns() + POLL_NS,
-            Phase::Preparing | Phase::Flushing | Phase::Started => transfer.until_ns,
-        };
-        self.transfers.values().map(due_ns).min()
-    }
-
-    /// Hands over the groups that have settled, and resumes those whose transfer has failed.
-    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, exchange: &Exchange, now_ns: u64) {
-        self.transfers.retain(|&group, transfer| {
-            // Only this leader can respond to a long entry, and the next one could not lead before its end either.
-            let is_working = |replica: &Replica| replica.stream().is_busy() && !replica.stream().store().awaits_disk();
-            if matches!(transfer.phase, Phase::Settling(_)) && replicas.get(group).is_some_and(is_working) {
-                transfer.until_ns = now_ns + STEP_TIMEOUT_NS;
-            }
-            if now_ns < transfer.until_ns && !transfer.has_settled(raft, replicas, group, now_ns) {
-                return true;
-            }
-            let republishes = |replica: &Replica| replica.stream().config().republish.is_some();
-            if now_ns < transfer.until_ns && replicas.get(group).is_some_and(republishes) {
-                (transfer.phase, transfer.until_ns) = (Phase::Flushing, now_ns + STEP_TIMEOUT_NS);
-                replicas.flush_outgoing(exchange);
-                self.events.push([StreamEvent::TransferSettled { group }]);
-                return true;
-            }
-            if transfer.phase != Phase::Started && hand_over(raft, group, transfer.node, now_ns) {
-                (transfer.phase, transfer.until_ns) = (Phase::Started, now_ns + STEP_TIMEOUT_NS);
-                return true;
-            }
-            replicas.update(group, |stream, effects| stream.set_transferring(false, effects));
-            self.events.push([StreamEvent::TransferChanged { group, is_active: false }]);
-            false
-        });
+    fn set_active(&self, replicas: &mut Replicas, group: u32, is_active: bool) {
+        replicas.update(group, |stream, effects| stream.set_transferring(is_active, effects));
+        self.events.push([StreamEvent::TransferChanged { group, is_active }]);
     }
 }
 
-impl LeaderTransfer {
-    /// Returns whether the leader has answered all that it accepted before its input stopped.
-    fn has_settled(&mut self, raft: &Raft, replicas: &Replicas, group: u32, now_ns: u64) -> bool {
-        let Phase::Settling(last) = &mut self.phase else { return false };
-        let Some(status) = raft.status(group, now_ns) else { return true };
-        let has_queued = replicas.get(group).is_some_and(|replica| replica.has_queued());
-        *last = last.or((!has_queued).then_some(status.last));
-        last.is_some_and(|last| status.applied >= last) && !replicas.is_busy(group)
+/// Starts to transfer leadership to `node`, or to the most up-to-date follower if it is 0.
+pub(crate) fn start(worker: &mut impl HasPart<LeaderTransfers>, group: u32, node: u32) {
+    worker.spawn(Owner::NODE, |job| transfer(job, group, node));
+}
+
+/// Continues a transfer that waits for the control plane.
+pub(crate) fn proceed(worker: &mut impl HasPart<LeaderTransfers>, group: u32, prepared: Prepared) {
+    if let Some(transfer) = worker.part().0.transfers.get_mut(&group) {
+        transfer.prepared = Some(prepared);
+        worker.run_waiters(Event::Prepared(group));
     }
+}
+
+/// Ends the transfer of a group that this node no longer leads.
+pub(crate) fn on_stepped_down(worker: &mut impl HasPart<LeaderTransfers>, group: u32) {
+    if let Some(transfer) = worker.part().0.transfers.remove(&group) {
+        worker.scheduler().cancel(transfer.job);
+    }
+}
+
+/// Hands a group over, and resumes it if that fails. After a timeout, the remaining preparations are left out.
+async fn transfer(job: Job<impl HasPart<LeaderTransfers>>, group: u32, node: u32) {
+    let new = LeaderTransfer { job: job.id(), node, prepared: None };
+    if !job.with_part(|transfers, raft, _| transfers.begin(raft, group, new, job.now_ns())) {
+        return;
+    }
+    job.with_part(|transfers, _, replicas| transfers.set_active(replicas, group, true));
+    if let Some(Prepared { forwards_pulls }) = await_control_plane(&job, group, PREPARE_TIMEOUT_NS).await {
+        job.with_streams(|_, replicas| replicas.update(group, |stream, _| stream.set_forwarding_pulls(forwards_pulls)));
+        if settle(&job, group).await && job.with_streams(|_, replicas| republishes(replicas, group)) {
+            job.with_part(|transfers, _, replicas| {
+                replicas.flush_outgoing(&transfers.exchange);
+                transfers.events.push([StreamEvent::TransferSettled { group }]);
+            });
+            await_control_plane(&job, group, STEP_TIMEOUT_NS).await;
+        }
+    }
+    // Raft accepts no proposal after this.
+    job.wait(Event::Commit).await;
+    let is_started = job.with_part(|transfers, raft, _| {
+        transfers.transfers.get(&group).is_some_and(|transfer| hand_over(raft, group, transfer.node, job.now_ns()))
+    });
+    if is_started {
+        job.sleep(STEP_TIMEOUT_NS).await;
+    }
+    job.with_part(|transfers, _, replicas| {
+        transfers.transfers.remove(&group);
+        transfers.set_active(replicas, group, false);
+    });
+}
+
+/// Returns `None` after a timeout.
+async fn await_control_plane(
+    job: &Job<impl HasPart<LeaderTransfers>>,
+    group: u32,
+    timeout_ns: u64,
+) -> Option<Prepared> {
+    let take = || job.with_part(|transfers, _, _| transfers.transfers.get_mut(&group)?.prepared.take());
+    take();
+    job.wait(Event::Prepared(group).or_until(job.now_ns() + timeout_ns)).await;
+    take()
+}
+
+/// Waits until the leader has answered all that it accepted before its input stopped. Returns false after a timeout.
+async fn settle(job: &Job<impl HasPart<LeaderTransfers>>, group: u32) -> bool {
+    let (mut deadline_ns, mut last, mut busy_at_work) = (job.now_ns() + STEP_TIMEOUT_NS, None, None);
+    job.wait(Event::Commit).await;
+    loop {
+        let now_ns = job.now_ns();
+        let awaited = job.with_streams(|raft, replicas| {
+            // Only this leader can respond to a long entry, and the next one could not lead before its end either.
+            if busy_at_work.is_some_and(|work| work != replicas.work_of(group)) {
+                deadline_ns = now_ns + STEP_TIMEOUT_NS;
+            }
+            busy_at_work = replicas.is_busy(group).then(|| replicas.work_of(group));
+            let status = raft.status(group, now_ns)?;
+            let has_queued = replicas.get(group).is_some_and(|replica| replica.has_queued());
+            last = last.or((!has_queued).then_some(status.last));
+            let is_behind = last.is_none_or(|last| status.applied < last);
+            busy_at_work.map(|_| Event::Free(group)).or(is_behind.then_some(Event::Advanced(group)))
+        });
+        match awaited {
+            Some(event) if now_ns < deadline_ns => job.wait(event.or_until(deadline_ns)).await,
+            _ => return awaited.is_none(),
+        }
+    }
+}
+
+fn republishes(replicas: &Replicas, group: u32) -> bool {
+    replicas.get(group).is_some_and(|replica| replica.stream().config().republish.is_some())
 }
 
 /// Returns false if Raft cannot transfer the leadership.

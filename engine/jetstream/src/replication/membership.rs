@@ -23,10 +23,6 @@ impl MembershipChanges {
         self.retry(raft, now_ns);
     }
 
-    pub(crate) fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
     /// Submits the pending changes and keeps those that Raft may accept later.
     pub(crate) fn retry(&mut self, raft: &mut Raft, now_ns: u64) {
         self.pending.retain(|&group, change| {

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use natsfleet_driver::steps::Activity;
-use natsfleet_streams::raft::{PeerId, SnapshotChunk, SnapshotEvent};
+use natsfleet_streams::raft::{PeerId, SnapshotChunk};
 use natsfleet_streams::store::{import, Export, StorageError};
 use natsfleet_streams::stream::Stream;
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
-use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
+use crate::scheduler::{Event, Queue, Signals, Wait};
 use crate::storage::background::{drop_later, Pending};
 use crate::storage::block_files::BlockFiles;
 use crate::storage::directories::StreamDirs;
@@ -37,6 +37,8 @@ struct OutgoingSnapshot {
     export: Export,
     /// The next chunk, read ahead to find out whether the current one is the last.
     lookahead: Option<Vec<u8>>,
+    /// Raft waits for the next chunk.
+    is_requested: bool,
 }
 
 /// What another thread makes of a chunk. After the last one, that is the opened stream.
@@ -58,17 +60,15 @@ struct Storing {
 /// Incoming and outgoing snapshots of all streams.
 pub(crate) struct SnapshotTransfers {
     outgoing: BTreeMap<(u32, PeerId), OutgoingSnapshot>,
-    /// Followers waiting for a snapshot.
+    /// The followers whose snapshot has not begun, and those of them that wait for their turn.
+    wanted: BTreeSet<(u32, PeerId)>,
     queued: VecDeque<(u32, PeerId)>,
     /// After a failure, no snapshot starts before this time.
-    retry_at_ns: Option<u64>,
-    /// Streams that have begun a checkpoint for a queued snapshot. One is enough, even if it fails.
-    checkpointed: BTreeSet<u32>,
-    /// Outgoing snapshots whose next chunk is being loaded from the disk.
-    loading: BTreeSet<(u32, PeerId)>,
+    retry_at_ns: u64,
     incoming: BTreeMap<u32, IncomingSnapshot>,
     storing: BTreeMap<u32, Storing>,
     dirs: StreamDirs,
+    signals: Signals,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -83,41 +83,41 @@ pub(crate) fn copy(from: &mut Stream<StreamFiles>, to: &mut BlockFiles) -> Resul
 }
 
 impl SnapshotTransfers {
-    pub(crate) fn new(dirs: StreamDirs, clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(dirs: StreamDirs, signals: Signals, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             outgoing: BTreeMap::new(),
             queued: VecDeque::new(),
-            retry_at_ns: None,
-            checkpointed: BTreeSet::new(),
-            loading: BTreeSet::new(),
+            wanted: BTreeSet::new(),
+            retry_at_ns: 0,
             incoming: BTreeMap::new(),
             storing: BTreeMap::new(),
             dirs,
+            signals,
             clock,
             events,
         }
     }
 
-    /// Handles a stream's snapshot event from Raft.
-    pub(crate) fn handle_event(&mut self, raft: &mut Raft, replicas: &mut Replicas, snapshot: SnapshotEvent) {
-        let _step = Activity::Snapshot.enter();
-        match snapshot {
-            SnapshotEvent::ChunkRequested { group, to, number: 0 } => {
-                self.end(replicas, group, to);
-                self.queued.push_back((group, to));
-            }
-            SnapshotEvent::ChunkRequested { group, to, .. } => self.send_chunk(raft, replicas, group, to),
-            SnapshotEvent::Aborted { group, to } => self.end(replicas, group, to),
+    /// Queues a snapshot that starts from its first chunk.
+    pub(crate) fn enqueue(&mut self, replicas: &mut Replicas, group: u32, to: PeerId) {
+        self.end(replicas, group, to);
+        self.wanted.insert((group, to));
+        self.queued.push_back((group, to));
+    }
+
+    /// Lets `send_chunk` send the next chunk.
+    pub(crate) fn request_chunk(&mut self, group: u32, to: PeerId) {
+        self.outgoing.get_mut(&(group, to)).into_iter().for_each(|outgoing| outgoing.is_requested = true);
+    }
+
+    /// Starts to store a chunk. `finish_storing` must follow.
+    pub(crate) fn receive_chunk(&mut self, raft: &mut Raft, replicas: &Replicas, group: u32, chunk: SnapshotChunk) {
+        let _step = Activity::Snapshot.enter_for(group);
+        if !replicas.contains(group) {
             // The stream is not open yet.
-            SnapshotEvent::ChunkReceived { group, .. } if !replicas.contains(group) => {
-                raft.reject_snapshot(group, self.clock.elapsed_ns());
-            }
-            SnapshotEvent::ChunkReceived { group, index, number, last, data } => {
-                if let Err(text) = self.store_chunk(raft, replicas, group, SnapshotChunk { index, number, last, data })
-                {
-                    self.reject(raft, group, &text);
-                }
-            }
+            raft.reject_snapshot(group, self.clock.elapsed_ns());
+        } else if let Err(text) = self.store_chunk(raft, replicas, group, chunk) {
+            self.reject(raft, group, &text);
         }
     }
 
@@ -132,33 +132,34 @@ impl SnapshotTransfers {
         raft.reject_snapshot(group, self.clock.elapsed_ns());
     }
 
-    /// Acknowledges the chunks that have been stored, and returns the streams that a snapshot has replaced.
-    pub(crate) fn finish_stored(&mut self, raft: &mut Raft, replicas: &mut Replicas) -> Vec<u32> {
-        let mut installed = Vec::new();
-        for (group, mut storing) in std::mem::take(&mut self.storing) {
-            let Some(stored) = storing.result.take(false) else {
-                self.storing.insert(group, storing);
-                continue;
-            };
-            let _step = Activity::Snapshot.enter_for(group);
-            if !self.incoming.contains_key(&group) || !raft.needs_snapshot(group, storing.index) {
-                drop_later(stored);
-                self.abandon(raft, group);
-                continue;
-            }
-            let install = |stream| self.install(replicas, group, stream).map(|()| installed.push(group));
-            match stored.and_then(|opened| opened.map(|stream| *stream).map_or(Ok(()), install)) {
-                Ok(()) => raft.ack_snapshot_chunk(group, storing.number, self.clock.elapsed_ns()),
-                Err(text) => self.reject(raft, group, &text),
-            }
+    pub(crate) fn is_storing(&self, group: u32) -> bool {
+        self.storing.contains_key(&group)
+    }
+
+    /// Acknowledges a stream's chunk if it has been stored. Returns true if the snapshot has replaced the stream.
+    pub(crate) fn finish_storing(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) -> bool {
+        let Some(stored) = self.storing.get_mut(&group).and_then(|storing| storing.result.take(false)) else {
+            return false;
+        };
+        let Some(Storing { index, number, .. }) = self.storing.remove(&group) else { return false };
+        let _step = Activity::Snapshot.enter_for(group);
+        if !self.incoming.contains_key(&group) || !raft.needs_snapshot(group, index) {
+            drop_later(stored);
+            self.abandon(raft, group);
+            return false;
         }
-        self.remove_abandoned(raft);
-        installed
+        let install = |stream: Box<_>| self.install(replicas, group, *stream).map(|()| true);
+        let is_installed = stored.and_then(|opened| opened.map_or(Ok(false), install));
+        match &is_installed {
+            Ok(_) => raft.ack_snapshot_chunk(group, number, self.clock.elapsed_ns()),
+            Err(text) => self.reject(raft, group, text),
+        }
+        is_installed == Ok(true)
     }
 
     /// Removes the files of the snapshots that Raft has given up between two chunks. Another leader may still have the
     /// entries in its log, so no further snapshot would replace those files.
-    fn remove_abandoned(&mut self, raft: &Raft) {
+    pub(crate) fn remove_abandoned(&mut self, raft: &Raft) {
         self.incoming.retain(|&group, incoming| {
             let is_needed = self.storing.contains_key(&group) || raft.needs_snapshot(group, incoming.index);
             if !is_needed {
@@ -168,65 +169,56 @@ impl SnapshotTransfers {
         });
     }
 
-    /// Returns when `advance` next has work, unless a load, a checkpoint or a long entry ends before.
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        self.retry_at_ns
+    /// Fails with what a further outgoing snapshot must wait for.
+    fn check_capacity(&self) -> Result<(), Wait> {
+        match self.clock.elapsed_ns() < self.retry_at_ns {
+            true => Err(Wait::until(self.retry_at_ns)),
+            false => (self.outgoing.len() < OUTGOING_MAX).then_some(()).ok_or(Event::Queued(Queue::Snapshots).into()),
+        }
     }
 
-    /// Sends the chunks that have been loaded, and starts queued snapshots up to the concurrency limit. `may_replace` says
-    /// whether a group's files on a node may go.
-    pub(crate) fn advance(
+    /// Takes the follower whose turn it is. `begin` must follow.
+    pub(crate) fn take_next(&mut self) -> Result<(u32, PeerId), Wait> {
+        self.check_capacity()?;
+        std::iter::from_fn(|| self.queued.pop_front())
+            .find(|next| self.wanted.contains(next))
+            .ok_or(Event::Queued(Queue::Snapshots).into())
+    }
+
+    /// Begins a snapshot of a stream that is free, unless the follower no longer needs it. `is_permitted` says whether the
+    /// follower's files may go.
+    pub(crate) fn begin(
         &mut self,
         raft: &mut Raft,
         replicas: &mut Replicas,
-        mut start_checkpoint: impl FnMut(&mut Raft, &mut Replicas, u32),
-        may_replace: impl Fn(&Raft, &Replicas, u32, u32) -> bool,
+        (group, to): (u32, PeerId),
+        is_permitted: bool,
     ) {
-        for (group, to) in std::mem::take(&mut self.loading) {
-            self.send_chunk(raft, replicas, group, to);
+        if !self.wanted.contains(&(group, to)) {
+            return;
         }
-        self.retry_at_ns.take_if(|at_ns| *at_ns <= self.clock.elapsed_ns());
-        for _ in 0..self.queued.len() {
-            if self.outgoing.len() >= OUTGOING_MAX || self.retry_at_ns.is_some() {
-                return;
+        if self.check_capacity().is_err() {
+            // Others have begun while this one waited for its stream.
+            return self.queued.push_front((group, to));
+        }
+        self.wanted.remove(&(group, to));
+        let Some(stream) = replicas.get_mut(group).map(|replica| replica.stream_mut()) else { return };
+        let refusal = "that node has not yet said whether it holds the messages that are damaged here";
+        let index = stream.applied();
+        match if is_permitted { stream.export() } else { Err(StorageError::Failed(refusal.into())) } {
+            Ok(export) => {
+                raft.set_snapshot_bytes(group, to, export.remaining_bytes());
+                let outgoing = OutgoingSnapshot { index, number: 0, export, lookahead: None, is_requested: true };
+                self.outgoing.insert((group, to), outgoing);
             }
-            let Some((group, to)) = self.queued.pop_front() else { return };
-            let is_outdated = |replica: &Replica| replica.stream().store().has_many_unsaved_indexes();
-            if !replicas.is_busy(group)
-                && replicas.get(group).is_some_and(is_outdated)
-                && self.checkpointed.insert(group)
-            {
-                start_checkpoint(raft, replicas, group);
-            }
-            if replicas.is_busy(group) || replicas.get(group).is_some_and(|replica| replica.stream().is_checkpointing())
-            {
-                self.queued.push_back((group, to));
-                continue;
-            }
-            self.checkpointed.remove(&group);
-            let is_permitted = may_replace(raft, replicas, group, to.node);
-            let Some(replica) = replicas.get_mut(group) else { continue };
-            if !is_permitted {
-                let reason = "that node has not yet said whether it holds the messages that are damaged here";
-                self.retry(raft, replicas, group, to, &StorageError::Failed(reason.into()));
-                continue;
-            }
-            let index = replica.stream().applied();
-            match replica.stream_mut().export() {
-                Ok(export) => {
-                    raft.set_snapshot_bytes(group, to, export.remaining_bytes());
-                    self.outgoing.insert((group, to), OutgoingSnapshot { index, number: 0, export, lookahead: None });
-                    self.send_chunk(raft, replicas, group, to);
-                }
-                Err(fault) => self.retry(raft, replicas, group, to, &fault),
-            }
+            Err(fault) => self.retry(raft, replicas, group, to, &fault),
         }
     }
 
     fn retry(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, to: PeerId, fault: &StorageError) {
         self.end(replicas, group, to);
         let now_ns = self.clock.elapsed_ns();
-        self.retry_at_ns = Some(now_ns + RETRY_NS);
+        self.retry_at_ns = now_ns + RETRY_NS;
         raft.restart_snapshot(group, to, now_ns);
         let text = format!("failed to send snapshot of group {group} to node {}: {fault}", to.node);
         self.events.warn(text);
@@ -234,14 +226,21 @@ impl SnapshotTransfers {
         replicas.process_effects(group);
     }
 
-    /// Sends the next chunk of an outgoing snapshot.
-    fn send_chunk(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, to: PeerId) {
-        let Some(outgoing) = self.outgoing.get_mut(&(group, to)) else { return };
-        let Some(replica) = replicas.get_mut(group) else { return };
+    /// Sends the chunk that Raft has requested, or returns what that waits for.
+    pub(crate) fn send_chunk(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        group: u32,
+        to: PeerId,
+    ) -> Option<Wait> {
+        let _step = Activity::Snapshot.enter_for(group);
+        let outgoing = self.outgoing.get_mut(&(group, to)).filter(|outgoing| outgoing.is_requested)?;
+        let replica = replicas.get_mut(group)?;
         if !replica.stream().store().prefetch_chunks(&mut outgoing.export) {
-            self.loading.insert((group, to));
-            return;
+            return Some(Event::Io(group).into());
         }
+        outgoing.is_requested = false;
         let chunk_bytes = raft.catch_up_share().clamp(CHUNK_BYTES_MIN, CHUNK_BYTES);
         let mut read = || replica.stream_mut().next_chunk(&mut outgoing.export, chunk_bytes);
         let bytes = match outgoing.lookahead.take() {
@@ -250,7 +249,10 @@ impl SnapshotTransfers {
         };
         let (bytes, lookahead) = match bytes.and_then(|bytes| Ok((bytes, read()?))) {
             Ok(pair) => pair,
-            Err(fault) => return self.retry(raft, replicas, group, to, &fault),
+            Err(fault) => {
+                self.retry(raft, replicas, group, to, &fault);
+                return None;
+            }
         };
         let last = lookahead.is_none();
         let chunk =
@@ -260,12 +262,13 @@ impl SnapshotTransfers {
         if last {
             self.end(replicas, group, to);
         }
+        None
     }
 
     /// Ends or cancels an outgoing snapshot.
-    fn end(&mut self, replicas: &mut Replicas, group: u32, to: PeerId) {
-        self.queued.retain(|queued| *queued != (group, to));
-        self.loading.remove(&(group, to));
+    pub(crate) fn end(&mut self, replicas: &mut Replicas, group: u32, to: PeerId) {
+        self.wanted.remove(&(group, to));
+        self.signals.raise(Event::Queued(Queue::Snapshots));
         if let (Some(outgoing), Some(replica)) = (self.outgoing.remove(&(group, to)), replicas.get_mut(group)) {
             replica.stream_mut().end_export(outgoing.export);
         }
@@ -274,8 +277,8 @@ impl SnapshotTransfers {
     /// Drops all snapshot transfers of a stream.
     pub(crate) fn drop_group(&mut self, group: u32) {
         self.outgoing.retain(|(id, _), _| *id != group);
-        self.queued.retain(|(id, _)| *id != group);
-        self.checkpointed.remove(&group);
+        self.wanted.retain(|(id, _)| *id != group);
+        self.signals.raise(Event::Queued(Queue::Snapshots));
         self.incoming.remove(&group);
     }
 

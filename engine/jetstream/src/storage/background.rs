@@ -1,4 +1,4 @@
-//! A node's background work on stream files: checkpoints, rewrites, opening, removals, writeback and loading (ADR-0062).
+//! A node's background work on stream files: checkpoints, rewrites, opening, removals, writeback and loading.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,13 +48,13 @@ pub(crate) struct Background {
     on_end: Arc<OnEnd>,
 }
 
-/// Wakes the stream worker after each task that it may wait for. A store that no worker runs has nobody to wake.
+/// Tells the stream worker the group of each task that has ended. A store that no worker runs has nobody to wake.
 #[derive(Default)]
-struct OnEnd(OnceLock<Box<dyn Fn() + Send + Sync>>);
+struct OnEnd(OnceLock<Box<dyn Fn(u32) + Send + Sync>>);
 
 impl OnEnd {
-    fn call(&self) {
-        self.0.get().into_iter().for_each(|wake| wake());
+    fn call(&self, group: u32) {
+        self.0.get().into_iter().for_each(|wake| wake(group));
     }
 }
 
@@ -155,7 +155,7 @@ impl Default for Background {
 
 impl Background {
     /// Calls `wake` after each load, and after each task that changes a directory. Only the first call has an effect.
-    pub(super) fn wake_after_tasks(&self, wake: impl Fn() + Send + Sync + 'static) {
+    pub(super) fn wake_after_tasks(&self, wake: impl Fn(u32) + Send + Sync + 'static) {
         self.on_end.0.get_or_init(|| Box::new(wake));
     }
 
@@ -189,7 +189,7 @@ impl Background {
             groups.extend(others.map(|count| (group, count)));
             drop(groups);
             writing.ended.notify_all();
-            on_end.call();
+            on_end.call(group);
         });
     }
 
@@ -226,7 +226,7 @@ impl Background {
     }
 
     /// Runs `read`, which may wait for the disk.
-    pub(super) fn load(&self, priority: LoadPriority, read: impl FnOnce() + Send + 'static) {
+    pub(super) fn load(&self, group: u32, priority: LoadPriority, read: impl FnOnce() + Send + 'static) {
         let pool = match priority {
             LoadPriority::Low => &self.loads,
             LoadPriority::High => &self.urgent_loads,
@@ -234,7 +234,7 @@ impl Background {
         let on_end = Arc::clone(&self.on_end);
         pool.spawn(move || {
             read();
-            on_end.call();
+            on_end.call(group);
         });
     }
 }

@@ -433,7 +433,7 @@ impl BlockStorage for BlockFiles {
             return true;
         }
         let (background, path) = (self.background(), self.directory.join(name.to_string()));
-        self.loads.borrow_mut().start(&background, (name, path), (range, priority), needs_header);
+        self.loads.borrow_mut().start((&background, self.group), (name, path), (range, priority), needs_header);
         false
     }
 

@@ -66,7 +66,7 @@ impl StreamDirs {
     }
 
     /// Has the threads that work on the streams' files call `wake` when they have a result.
-    pub(crate) fn wake_after_tasks(&self, wake: impl Fn() + Send + Sync + 'static) {
+    pub(crate) fn wake_after_tasks(&self, wake: impl Fn(u32) + Send + Sync + 'static) {
         self.background.wake_after_tasks(wake);
     }
 
@@ -341,6 +341,11 @@ impl StreamDirs {
         let target = self.quarantine.join(format!("{group}-{number}"));
         fs::write(target.with_extension("txt"), format!("{reason}\n"))?;
         Ok(target)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn wait_for_writes(&self, group: u32) {
+        self.background.wait_for_writes(group);
     }
 
     /// Returns whether a background thread changes the directory of a stream.

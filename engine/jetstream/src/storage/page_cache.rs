@@ -58,7 +58,7 @@ impl Loads {
     /// Starts loading a range, unless too many loads are in progress. `has_header` adds the file's first page.
     pub(super) fn start(
         &mut self,
-        background: &Background,
+        (background, group): (&Background, u32),
         (name, path): (FileName, PathBuf),
         (range, priority): (Range<u64>, LoadPriority),
         has_header: bool,
@@ -71,7 +71,7 @@ impl Loads {
         }
         let is_done = Arc::<AtomicBool>::default();
         self.0.push(Load { name, range: range.clone(), priority, is_done: Arc::clone(&is_done) });
-        background.load(priority, move || {
+        background.load(group, priority, move || {
             let _loaded = load(&path, range, has_header);
             is_done.store(true, Ordering::Release);
         });

@@ -179,7 +179,7 @@ impl WalDir {
         })
     }
 
-    /// Lets writes run on another thread, which calls `on_done` after each.
+    /// Lets writes and reads run on other threads, which call `on_done` after each.
     pub(crate) fn enable_threads(&mut self, on_done: impl Fn() + Send + Sync + 'static) {
         self.thread = Some(WalThreads::new(on_done));
     }
@@ -484,11 +484,12 @@ impl WalFiles for WalDir {
     }
 
     fn read_later(&mut self, job: ReadJob) -> Option<ReadJob> {
-        if self.thread.is_none() {
-            return Some(job);
-        }
+        let Some(on_done) = self.thread.as_ref().map(WalThreads::on_done) else { return Some(job) };
         let mut files = ReadOnlyWal::new(self.directory.clone(), self.keys.clone(), None);
-        self.reader.spawn(move || job(&mut files));
+        self.reader.spawn(move || {
+            job(&mut files);
+            on_done();
+        });
         None
     }
 

@@ -5,10 +5,11 @@ use natsfleet_core::role_link::stream_input::{self, records, Record};
 use natsfleet_core::role_link::trace::TraceContext;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::entry::InboundMessage;
-use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
+use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, DueSchedules, InboundKind, Storage};
 
 use crate::replicas::quotas::Writer;
 use crate::replicas::replica::Replica;
+use crate::replication::leader_transfer;
 use crate::storage::reserve::DISK_FULL;
 use crate::worker::StreamWorker;
 
@@ -158,7 +159,19 @@ impl StreamWorker {
         }
     }
 
-    pub(super) fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
+    /// Scheduled messages wait while their stream would reject a publish.
+    pub(super) fn propose_schedules(&mut self, group: u32, due: DueSchedules) {
+        let rejection = self.check_publish(group, due.records.len() as u64);
+        self.replicas.update(group, |stream, effects| match rejection {
+            None => effects.propose.extend(due.records),
+            Some(_) if due.is_retry => {}
+            Some(ApiError { description, .. }) => {
+                self.events.warn(format!("the schedules of stream {} are delayed: {description}", stream.setup().name))
+            }
+        });
+    }
+
+    fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
         self.check_write(group, bytes, Writer::Publisher)
     }
 
@@ -185,7 +198,7 @@ impl StreamWorker {
         let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);
         let lacks_quorum = self.raft.lacks_disk_space(group, self.clock.elapsed_ns());
         if !has_space && !lacks_quorum {
-            self.transfers.start(&self.raft, &mut self.replicas, group, 0);
+            leader_transfer::start(self, group, 0);
         }
         fault
             .or_else(|| (!has_space || lacks_quorum).then(|| DISK_FULL.into()))

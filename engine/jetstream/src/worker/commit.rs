@@ -15,9 +15,11 @@ use crate::exchange::events::unavailable;
 use crate::interface::RoleName;
 use crate::interface::{Incident, IncidentKind};
 use crate::interface::{OperationReply, Reply, StreamEvent};
+use crate::maintenance::checkpoints;
 use crate::replicas::table::Replicas;
 use crate::replicas::tasks::{Apply, Entry};
-use crate::replication::{catch_up, status};
+use crate::replication::{catch_up, leader_transfer, status};
+use crate::scheduler::Event;
 use crate::storage::wal::{describe_corruption, META};
 use crate::worker::StreamWorker;
 
@@ -36,14 +38,17 @@ impl StreamWorker {
 
     /// Like `commit`, but returns only when no write is in flight and no stream is busy or paused.
     pub(super) fn commit_and_wait(&mut self) {
-        let is_unfinished =
-            |Self { raft, replicas, .. }: &Self| raft.is_writing() || replicas.has_busy() || !raft.paused().is_empty();
+        let is_unfinished = |Self { raft, replicas, .. }: &Self| {
+            raft.is_writing() || replicas.has_unfinished() || !raft.paused().is_empty()
+        };
         self.commit();
         while is_unfinished(self) && self.state != super::State::Halted {
             self.raft.files().has_write_ended(true);
             // A busy stream waits for a read on another thread.
             host::before_polling_again();
+            self.run_jobs_before_commit();
             self.commit();
+            self.run_jobs_after_commit();
         }
     }
 
@@ -56,15 +61,8 @@ impl StreamWorker {
             self.exchange.release_taken();
             self.stall_timer.on_write_end();
         }
-        // A snapshot has plain blocks.
-        let installed = self.snapshots.finish_stored(&mut self.raft, &mut self.replicas);
-        for group in installed {
-            self.checkpoints.on_changed(group);
-            self.raft.role(group).into_iter().for_each(|role| self.report_term(group, role));
-        }
-        self.advance_conversions();
+        self.snapshots.remove_abandoned(&self.raft);
         self.proposer.propose_all(&mut self.raft, &mut self.replicas);
-        self.run_maintenance();
         let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
         self.raft.set_paused(self.replicas.paused(), now_ns);
         self.raft.tick(now_ns);
@@ -110,7 +108,7 @@ impl StreamWorker {
                 SnapshotEvent::ChunkReceived { group: META, index, number, last, data } => {
                     self.meta.receive_chunk(&mut self.raft, (index, number), last, &data);
                 }
-                _ => self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot),
+                _ => self.handle_snapshot_event(snapshot),
             }
         }
         for (group, file) in ready.payload_files.drain(..) {
@@ -126,7 +124,7 @@ impl StreamWorker {
                 continue;
             }
             if !entry::is_supported(&data) {
-                self.apply_queued();
+                self.apply_queued(&[]);
                 self.state = super::State::Halted;
                 return self.events.report_incident(group, Incident { index, ..IncidentKind::UnknownFormat.bare() });
             }
@@ -134,8 +132,8 @@ impl StreamWorker {
                 self.replicas.queue_entry(group, Entry { index, data });
             }
         }
-        self.replicas.queue_busy();
-        self.apply_queued();
+        let granted = self.replicas.take_granted();
+        self.apply_queued(&granted);
         self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
         for (group, role) in ready.roles.drain(..) {
             // The next `Ready` reports that a stopped replica has stepped down.
@@ -143,8 +141,9 @@ impl StreamWorker {
                 self.handle_role_change(group, role);
             }
         }
-        self.replicas.take_caught_up().into_iter().for_each(|group| self.lead_if_caught_up(group));
-        ready.leaving.drain(..).for_each(|group| self.transfers.start(&self.raft, &mut self.replicas, group, 0));
+        granted.into_iter().for_each(|group| self.lead_if_caught_up(group));
+        ready.leaving.drain(..).for_each(|group| leader_transfer::start(self, group, 0));
+        ready.advanced.drain(..).for_each(|group| self.scheduler.wake(Event::Advanced(group)));
         for (_, request_id, index) in ready.reads.drain(..) {
             self.events
                 .respond(request_id, index.map(|_| Reply::Operation(OperationReply::Done(()))).ok_or_else(unavailable));
@@ -157,15 +156,16 @@ impl StreamWorker {
         ready.notices.drain(..).for_each(|notice| self.handle_notice(&notice));
     }
 
-    fn apply_queued(&mut self) {
-        let all_applied = self.replicas.apply_queued();
-        self.advance_snapshots();
+    /// Applies the queued entries, after a step of each unfinished stream whose turn has come.
+    fn apply_queued(&mut self, granted: &[u32]) {
+        let all_applied = self.replicas.apply_queued(granted);
+        // This goes before checkpoints are started, because a snapshot cannot begin while its stream writes one.
+        granted.iter().for_each(|&group| self.end_step(group));
         for applied in all_applied {
             self.scrubber.on_applied(&self.raft, &mut self.replicas, &applied);
             let Apply { group, entries, .. } = applied;
             let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-            let _step = Activity::Checkpoint.enter_for(group);
-            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, bytes);
+            checkpoints::on_applied(self, group, bytes);
             self.replicas.recycle_buffers(entries);
         }
     }
@@ -223,7 +223,7 @@ impl StreamWorker {
         let role = if role == Role::Leader && self.must_wait_to_lead(group) { Role::Follower(None) } else { role };
         let is_leader = role == Role::Leader;
         if !is_leader {
-            self.transfers.on_stepped_down(group);
+            leader_transfer::on_stepped_down(self, group);
         }
         if group == META {
             if !is_leader {

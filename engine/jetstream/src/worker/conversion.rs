@@ -1,4 +1,4 @@
-//! Gives an unreplicated memory stream files and a Raft group, so that it can be replicated or moved (ADR-0062).
+//! Gives an unreplicated memory stream files and a Raft group, so that it can be replicated or moved.
 //!
 //! Other threads write and open the copy. Meanwhile the stream answers reads and queues its entries for the new group.
 
@@ -6,35 +6,24 @@ use std::collections::BTreeMap;
 
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::Role;
-use natsfleet_streams::store::Export;
+use natsfleet_streams::store::{Export, StorageError};
 use natsfleet_streams::stream::{Stream, StreamSetup};
 
-use crate::interface::OperationReply;
+use crate::interface::{OperationReply, Reply};
 use crate::replicas::replica::{Replica, Unproposed};
-use crate::replication::snapshot_transfer::{import_chunk, Stored, CHUNK_BYTES};
-use crate::storage::background::{drop_later, Pending};
-use crate::storage::block_files::BlockFiles;
+use crate::replication::snapshot_transfer::{import_chunk, CHUNK_BYTES};
+use crate::scheduler::{Host, Job, JobId};
+use crate::storage::background::drop_later;
 use crate::storage::stream_files::StreamFiles;
 use crate::worker::requests::store_failed;
 use crate::worker::StreamWorker;
 
-/// A copy in progress.
-struct Copying {
-    export: Export,
-    files: BlockFiles,
-    /// The chunk that is being written, or after the last one the opening.
-    stored: Option<Pending<Stored>>,
-}
-
 /// One stream's conversion, and the latest membership change that waits for it.
-#[derive(Default)]
 struct Conversion {
+    job: JobId,
     change_id: u64,
     nodes: Vec<u32>,
     request_ids: Vec<u64>,
-    /// The stream has taken its last entry.
-    is_held: bool,
-    copying: Option<Copying>,
 }
 
 /// The conversions of all streams.
@@ -45,68 +34,81 @@ pub(super) struct Conversions {
     unproposed: BTreeMap<u32, Unproposed>,
 }
 
-impl Conversions {
-    /// Converts a stream, and then changes its members.
-    pub(super) fn request(&mut self, group: u32, change_id: u64, nodes: Vec<u32>, request_id: u64) {
-        let conversion = self.running.entry(group).or_default();
-        (conversion.change_id, conversion.nodes) = (change_id, nodes);
-        conversion.request_ids.push(request_id);
+/// Lets a stream apply its last entry, and returns its copy in files.
+async fn copy(job: &Job<StreamWorker>, group: u32) -> Result<Stream<StreamFiles>, String> {
+    job.await_free(group).await;
+    job.with(|StreamWorker { raft, replicas, proposer, .. }| {
+        replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
+        proposer.propose(raft, replicas, group);
+        proposer.apply_memory_entries(replicas);
+        replicas.set_held(group, true);
+    });
+    job.await_free(group).await;
+    let mut export = with_stream(job, group, Stream::export)?;
+    let copied = write_and_open(job, group, &mut export).await;
+    job.with_streams(|_, replicas| replicas.update(group, |stream, _| stream.end_export(export)));
+    copied
+}
+
+async fn write_and_open(
+    job: &Job<StreamWorker>,
+    group: u32,
+    export: &mut Export,
+) -> Result<Stream<StreamFiles>, String> {
+    let files = job.with(|worker| worker.dirs.begin_snapshot(group)).map_err(|error| error.to_string())?;
+    while let Some(chunk) = with_stream(job, group, |stream| stream.next_chunk(export, CHUNK_BYTES))? {
+        job.await_task(group, files.write_later(move |mut files| import_chunk(&mut files, &chunk))).await?;
     }
+    let (setup, config) = with_stream(job, group, |stream| Ok((stream.setup().clone(), stream.config().clone())))?;
+    let open = move |files| Stream::open(StreamSetup { in_memory: false, ..setup }, config, StreamFiles::Disk(files));
+    job.await_task(group, files.open_later(open)).await.map(|(copy, _)| copy).map_err(|error| error.to_string())
+}
+
+fn with_stream<T>(
+    job: &Job<StreamWorker>,
+    group: u32,
+    action: impl FnOnce(&mut Stream<StreamFiles>) -> Result<T, StorageError>,
+) -> Result<T, String> {
+    let _step = Activity::Snapshot.enter_for(group);
+    job.with_streams(|_, replicas| {
+        action(replicas.get_mut(group).ok_or("it was removed")?.stream_mut()).map_err(|error| error.to_string())
+    })
 }
 
 impl StreamWorker {
-    /// Does one step of each conversion.
-    pub(super) fn advance_conversions(&mut self) {
-        for (group, mut conversion) in std::mem::take(&mut self.conversions.running) {
-            let _step = Activity::Snapshot.enter_for(group);
-            match self.continue_copy(group, &mut conversion).transpose() {
-                None => _ = self.conversions.running.insert(group, conversion),
-                Some(copied) => match copied.and_then(|copy| self.replace_with_copy(group, *copy)) {
-                    Ok(()) => self.complete_conversion(group, conversion),
-                    Err(cause) => self.abandon_conversion(group, conversion, &cause),
-                },
-            }
+    /// Converts a stream, and then changes its members.
+    pub(super) fn convert(&mut self, group: u32, change_id: u64, nodes: Vec<u32>, request_id: u64) {
+        if let Some(conversion) = self.conversions.running.get_mut(&group) {
+            (conversion.change_id, conversion.nodes) = (change_id, nodes);
+            return conversion.request_ids.push(request_id);
         }
+        self.spawn(self.replicas.owner(group), |job| async move {
+            let conversion = Conversion { job: job.id(), change_id, nodes, request_ids: vec![request_id] };
+            job.with(|worker| worker.conversions.running.insert(group, conversion));
+            let copied = copy(&job, group).await;
+            job.with(|worker| worker.end_conversion(group, copied));
+        });
     }
 
-    /// Returns the opened copy once it is complete.
-    fn continue_copy(&mut self, group: u32, conversion: &mut Conversion) -> Stored {
-        if !conversion.is_held && !self.replicas.is_busy(group) {
-            self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
-            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
-            self.proposer.apply_memory_entries(&mut self.replicas);
-            self.replicas.set_held(group, true);
-            conversion.is_held = true;
-        }
-        let stream = self.replicas.get_mut(group).ok_or("it was removed")?.stream_mut();
-        if stream.is_busy() {
-            // The stream may finish in this iteration, and nothing else would start another.
-            self.exchange.wake_worker();
-            return Ok(None);
-        }
-        let Copying { export, files, stored } = match &mut conversion.copying {
-            Some(copying) => copying,
-            None => conversion.copying.insert(Copying {
-                files: self.dirs.begin_snapshot(group).map_err(|error| error.to_string())?,
-                export: stream.export().map_err(|error| error.to_string())?,
-                stored: None,
-            }),
+    /// Changes the members of a converted stream. After an error, the stream goes on in memory.
+    fn end_conversion(&mut self, group: u32, copied: Result<Stream<StreamFiles>, String>) {
+        let _step = Activity::Snapshot.enter_for(group);
+        let Some(Conversion { change_id, nodes, request_ids, .. }) = self.conversions.running.remove(&group) else {
+            return;
         };
-        match stored.as_mut().map(|stored| stored.take(false)) {
-            None | Some(Some(Ok(None))) => {}
-            Some(result) => return result.unwrap_or(Ok(None)),
+        let result = copied.and_then(|copy| self.replace_with_copy(group, copy));
+        self.replicas.set_held(group, false);
+        if result.is_ok() {
+            self.membership.request(&mut self.raft, group, change_id, nodes, self.clock.elapsed_ns());
+        } else {
+            self.replicas.update(group, |stream, effects| stream.set_transferring(false, effects));
+            self.dirs.abort_snapshot(group);
         }
-        *stored = Some(match stream.next_chunk(export, CHUNK_BYTES).map_err(|error| error.to_string())? {
-            Some(chunk) => files.write_later(move |mut files| import_chunk(&mut files, &chunk).map(|()| None)),
-            None => {
-                let (setup, config) =
-                    (StreamSetup { in_memory: false, ..stream.setup().clone() }, stream.config().clone());
-                let open =
-                    |files| Stream::open(setup, config, StreamFiles::Disk(files)).map_err(|error| error.to_string());
-                files.open_later(move |files| open(files).map(|(copy, _)| Some(Box::new(copy))))
-            }
-        });
-        Ok(None)
+        for request_id in request_ids {
+            let result =
+                result.clone().map_err(|cause| store_failed(format!("group {group} cannot be replicated: {cause}")));
+            self.events.respond(request_id, result.map(|()| Reply::Operation(OperationReply::Done(()))));
+        }
     }
 
     fn replace_with_copy(&mut self, group: u32, mut copy: Stream<StreamFiles>) -> Result<(), String> {
@@ -122,24 +124,6 @@ impl StreamWorker {
         Ok(())
     }
 
-    fn complete_conversion(&mut self, group: u32, Conversion { change_id, nodes, request_ids, .. }: Conversion) {
-        self.replicas.set_held(group, false);
-        self.membership.request(&mut self.raft, group, change_id, nodes, self.clock.elapsed_ns());
-        request_ids.into_iter().for_each(|request_id| self.events.reply(request_id, OperationReply::Done(())));
-    }
-
-    /// Lets the stream go on in memory.
-    fn abandon_conversion(&mut self, group: u32, conversion: Conversion, cause: &str) {
-        self.replicas.set_held(group, false);
-        self.replicas.update(group, |stream, effects| {
-            conversion.copying.into_iter().for_each(|copying| stream.end_export(copying.export));
-            stream.set_transferring(false, effects);
-        });
-        self.dirs.abort_snapshot(group);
-        let error = store_failed(format!("group {group} cannot be replicated: {cause}"));
-        conversion.request_ids.into_iter().for_each(|request_id| self.events.respond(request_id, Err(error.clone())));
-    }
-
     /// Proposes what a stream has queued during its conversion. Call when it starts to lead.
     pub(super) fn resume_converted(&mut self, group: u32) {
         if let Some((unproposed, replica)) =
@@ -152,10 +136,10 @@ impl StreamWorker {
 
     /// Forgets the conversion of a stream that is being removed together with its directories.
     pub(super) fn cancel_conversion(&mut self, group: u32) {
-        if let Some(Conversion { request_ids, copying, .. }) = self.conversions.running.remove(&group) {
+        if let Some(Conversion { job, request_ids, .. }) = self.conversions.running.remove(&group) {
             self.replicas.set_held(group, false);
             request_ids.into_iter().for_each(|request_id| self.events.reply(request_id, OperationReply::Done(())));
-            drop_later(copying);
+            drop_later(self.scheduler.cancel(job));
         }
         self.events
             .fail_requests(self.conversions.unproposed.remove(&group).map(|lost| lost.commands).unwrap_or_default());

@@ -3,6 +3,10 @@
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::Role;
 
+use crate::maintenance::checkpoints;
+use crate::maintenance::repairs::Remedy;
+use crate::replication::leader_transfer;
+use crate::scheduler::{Event, Wait};
 use crate::worker::StreamWorker;
 
 impl StreamWorker {
@@ -41,23 +45,42 @@ impl StreamWorker {
         }
     }
 
-    pub(super) fn run_repairs(&mut self) {
-        if self.replicas.repairing().is_empty() {
-            return;
-        }
-        let _step = Activity::Repair.enter();
-        let Self { raft, replicas, transfers, lifecycle, snapshots, .. } = self;
-        let reopen = |raft: &mut _, replicas: &mut _, group| lifecycle.reopen(raft, replicas, snapshots, group);
-        for group in self.repairs.run(raft, replicas, transfers, reopen) {
+    /// Does a step of a stream's repair if one is due. Returns what the next one waits for.
+    pub(super) fn repair(&mut self, group: u32) -> Option<Wait> {
+        if self.repairs.due_ns(group) <= self.clock.elapsed_ns() {
+            let _step = Activity::Repair.enter_for(group);
+            for remedy in self.repairs.advance(&mut self.raft, &mut self.replicas, group) {
+                match remedy {
+                    Remedy::HandOver(node) => leader_transfer::start(self, group, node),
+                    Remedy::Reopen => {
+                        self.lifecycle.reopen(&mut self.raft, &mut self.replicas, &mut self.snapshots, group)
+                    }
+                }
+            }
+            let has_ended = self.replicas.end_repair(group);
             // The resumed entries may have erased messages or freed blocks.
-            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, 0);
+            checkpoints::on_applied(self, group, 0);
             let stream = self.replicas.get_mut(group).map(|replica| replica.stream_mut());
             if stream
                 .is_some_and(|stream| stream.take_accepted_mismatch() || stream.store().repair_awaits_checkpoints())
             {
-                self.checkpoints.enqueue(std::iter::once(group));
+                self.checkpoints.enqueue([group]);
             }
             self.lead_if_caught_up(group);
+            if has_ended {
+                self.repairs.restart(group);
+                return None;
+            }
         }
+        Some(Event::Io(group).or_until(self.repairs.due_ns(group)))
+    }
+
+    /// Asks again for the rebuilds that have not happened yet.
+    pub(super) fn retry_rebuilds(&mut self) {
+        let unrepairable = self.repairs.wanting_rebuild();
+        for group in self.scrubber.request_rebuilds(&self.raft, &mut self.replicas, unrepairable) {
+            leader_transfer::start(self, group, 0);
+        }
+        self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
     }
 }

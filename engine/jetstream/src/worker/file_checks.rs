@@ -20,8 +20,7 @@ use crate::storage::task_pool::take_start_failures;
 use crate::storage::wal::Raft;
 use natsfleet_driver::sys::lock;
 
-const INTERVAL_NS: u64 = 500_000_000;
-/// Streams that are checked per interval, in turn.
+/// Streams that are checked in one run, in turn.
 const STREAMS_MAX: usize = 64;
 
 /// The parts of the worker that a repair acts on.
@@ -45,7 +44,6 @@ pub(super) struct FileChecks {
     is_failing: bool,
     /// The WAL still depends on a damaged segment.
     is_rewriting_wal: bool,
-    due_ns: u64,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -61,33 +59,17 @@ impl FileChecks {
     ) -> Self {
         lock(&manifest).forget_streams_if_behind(raft.newest_segment());
         let (unchecked, lost) = Default::default();
-        let mut checks = Self {
-            manifest,
-            dirs,
-            unchecked,
-            lost,
-            is_failing: false,
-            is_rewriting_wal: false,
-            due_ns: INTERVAL_NS,
-            clock,
-            events,
-        };
+        let mut checks =
+            Self { manifest, dirs, unchecked, lost, is_failing: false, is_rewriting_wal: false, clock, events };
         checks.maintain_manifest();
         checks.log_failures();
         checks
     }
 
-    pub(super) fn due_ns(&self) -> u64 {
-        self.due_ns
-    }
-
-    /// Runs the next check if it is due.
+    /// Checks the WAL and the next streams.
     pub(super) fn run(&mut self, mut ctx: RepairContext<'_>) {
-        if self.clock.elapsed_ns() >= self.due_ns {
-            self.check_wal(ctx.raft, ReadMode::Background);
-            self.check_streams(&mut ctx, STREAMS_MAX);
-            self.due_ns = self.clock.elapsed_ns() + INTERVAL_NS;
-        }
+        self.check_wal(ctx.raft, ReadMode::Background);
+        self.check_streams(&mut ctx, STREAMS_MAX);
     }
 
     /// Checks everything. Call before the final checkpoints.

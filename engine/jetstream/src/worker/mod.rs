@@ -7,16 +7,19 @@
 //! Further workers help with applying and delivering (`replicas::workers`).
 //!
 //! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
+//! Whatever does not fit into a step is a job (`jobs`, `docs/design/scheduler.md`).
 
 mod admission;
 mod commit;
 mod conversion;
 mod damage;
 mod file_checks;
+mod jobs;
 mod lifecycle;
 mod notes;
 mod opening;
 mod requests;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -31,7 +34,7 @@ use natsfleet_driver::steps::Activity;
 use natsfleet_streams::formats::Rule;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;
-use natsfleet_streams::stream::{ApiError, InboundKind};
+use natsfleet_streams::stream::InboundKind;
 
 use crate::api_reads::{AnsweredCounts, ApiReads, ReadContext};
 use crate::clock::{Clock, NodeClock};
@@ -43,17 +46,16 @@ use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::reencryption::Reencryption;
 use crate::maintenance::repairs::Repairs;
 use crate::maintenance::scrub::Scrubber;
-use crate::replicas::archives::Archives;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
-use crate::replicas::read_barriers::ReadBarriers;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::membership::MembershipChanges;
 use crate::replication::meta::MetaGroup;
 use crate::replication::peers::Peers;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
+use crate::scheduler::{Event, Scheduler, Signals};
 use crate::storage::directories::StreamDirs;
 use crate::storage::manifest::Manifest;
 use crate::storage::reserve::Reserve;
@@ -64,12 +66,8 @@ use crate::storage::wal_files::{WalDir, WAL_DIRECTORY};
 use crate::worker::conversion::Conversions;
 use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
-use crate::worker::opening::Opening;
 use natsfleet_driver::sys::lock;
 use natsfleet_driver::StreamExchange;
-
-/// Retry interval for deferred work.
-const RETRY_NS: u64 = 500_000_000;
 
 /// The coordinator of the stream worker thread.
 pub(crate) struct StreamWorker {
@@ -77,6 +75,8 @@ pub(crate) struct StreamWorker {
     clock: Clock,
     node_clock: NodeClock,
     events: Arc<EventQueue>,
+    scheduler: Scheduler<Self>,
+    signals: Signals,
     raft: Raft,
     /// Kept between iterations to reuse its buffers.
     ready: Ready,
@@ -86,11 +86,9 @@ pub(crate) struct StreamWorker {
     proposer: Proposer,
     direct_gets: DirectGets,
     api_reads: ApiReads,
-    read_barriers: ReadBarriers,
-    archives: Archives,
     lifecycle: Lifecycle,
-    /// The large streams that other threads are opening.
-    opening: Vec<Opening>,
+    /// The streams that jobs are opening.
+    opening: BTreeSet<u32>,
     conversions: Conversions,
     meta: MetaGroup,
     snapshots: SnapshotTransfers,
@@ -108,8 +106,6 @@ pub(crate) struct StreamWorker {
     dirs: StreamDirs,
     /// Held until it is renewed after the first WAL write.
     stamp: Option<Stamp>,
-    /// When `run_maintenance` next retries deferred work.
-    retry_due_ns: u64,
     state: State,
 }
 
@@ -132,8 +128,12 @@ impl StreamWorker {
     ) -> std::io::Result<Self> {
         let manifest = Arc::new(Mutex::new(Manifest::read(&node.directory)?));
         let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest), node.workers.get());
-        let woken = Arc::clone(&exchange);
-        dirs.wake_after_tasks(move || woken.wake_worker());
+        let signals = Signals::default();
+        let (raised, woken) = (signals.clone(), Arc::clone(&exchange));
+        dirs.wake_after_tasks(move |group| {
+            raised.raise(Event::Io(group));
+            woken.wake_worker();
+        });
         dirs.check_versions()?;
         let mut files = WalDir::open(&node.directory.join(WAL_DIRECTORY), node.keys.clone())?;
         files.manifest = Some(Arc::clone(&manifest));
@@ -164,7 +164,8 @@ impl StreamWorker {
         let node_clock = NodeClock::new(clock, node.number);
         let peers = Peers::new(node.system_account, node.raft_prefix.clone(), raft.peer_id().node);
         let meta = MetaGroup::recover(&mut raft, is_wal_damaged, clock, Arc::clone(&events));
-        Ok(Self {
+        let mut worker = Self {
+            scheduler: Scheduler::new(clock),
             file_checks: FileChecks::start(&raft, manifest, dirs.clone(), clock, Arc::clone(&events)),
             raft,
             ready: Ready::default(),
@@ -173,32 +174,32 @@ impl StreamWorker {
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
-            read_barriers: ReadBarriers::default(),
-            archives: Archives::new(Arc::clone(&events)),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
-            opening: Vec::new(),
+            opening: BTreeSet::new(),
             conversions: Conversions::default(),
             meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
-            repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
-            snapshots: SnapshotTransfers::new(dirs.clone(), clock, Arc::clone(&events)),
+            repairs: Repairs::new(dirs.clone(), peers.clone(), signals.clone(), clock, Arc::clone(&events)),
+            snapshots: SnapshotTransfers::new(dirs.clone(), signals.clone(), clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
-            transfers: LeaderTransfers::new(clock, Arc::clone(&events)),
+            transfers: LeaderTransfers::new(Arc::clone(&exchange), Arc::clone(&events)),
             space: DiskSpace::new(clock, Arc::clone(&events)),
             stall_timer: StallTimer::new(clock),
-            checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
-            scrubber: Scrubber::new(peers.clone(), clock, Arc::clone(&events)),
+            checkpoints: Checkpoints::new(&node.directory, wal_size, signals.clone(), clock, Arc::clone(&events)),
+            scrubber: Scrubber::new(peers.clone(), signals.clone(), clock, Arc::clone(&events)),
             has_payload_files: false,
             dirs,
             stamp: Some(stamp),
-            retry_due_ns: 0,
             state: State::Running,
             peers,
             exchange,
             clock,
             node_clock,
+            signals,
             events,
-        })
+        };
+        worker.start_node_jobs();
+        Ok(worker)
     }
 
     /// Returns the peer ID that this node uses in new groups.
@@ -233,7 +234,7 @@ impl StreamWorker {
         while self.state == State::Running {
             let timeout = self.timeout().into_iter().chain(natsfleet_driver::allocator::release_unused()).min();
             self.run_once(timeout);
-            if self.replicas.has_busy() {
+            if self.replicas.has_unfinished() {
                 // Without a free core, the threads that carry other streams' messages would wait for this one's time slice.
                 std::thread::yield_now();
             }
@@ -259,33 +260,24 @@ impl StreamWorker {
         if inbox.stop {
             self.state = State::Stopping;
         }
-        if inbox.is_woken {
-            self.archives.on_load_ended();
-        }
-        self.direct_gets.renew(self.exchange.has_output_backlog());
+        self.receive_signals();
+        self.renew_output();
         for messages in inbox.intake {
             self.dispatch(&messages);
             self.exchange.recycle(messages);
         }
-        self.finish_opening(None);
         for request in inbox.requests {
             self.execute(request);
         }
         self.tick_streams();
         // Deliver committed messages without waiting for the next fsync.
         self.replicas.deliver(&self.raft, self.exchange.is_congested());
-        self.direct_gets.advance(&mut self.raft, &mut self.replicas);
+        self.run_jobs_before_commit();
         self.commit();
-        if self.state != State::Halted {
-            self.direct_gets.advance(&mut self.raft, &mut self.replicas);
-        }
         self.replicas.deliver(&self.raft, self.exchange.is_congested());
-        let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
-        self.api_reads.advance(ctx, &self.exchange);
-        self.read_barriers.advance(&self.raft, &mut self.replicas, self.clock.elapsed_ns());
-        self.replicas.continue_responses();
-        self.archives.advance(&mut self.replicas);
+        self.run_jobs_after_commit();
         self.send_notes();
+        self.reencryption.log_failures();
         self.replicas.flush_outgoing(&self.exchange);
         if self.index_cache.is_nearly_full() {
             self.trim_index_cache();
@@ -314,20 +306,16 @@ impl StreamWorker {
     /// Returns how long the worker may sleep if no input arrives, and no background task ends.
     fn timeout(&mut self) -> Option<Duration> {
         let has_resumed = self.raft.paused().iter().any(|&group| !self.replicas.is_paused(group));
-        let has_work = self.replicas.has_work() || self.archives.has_work();
-        if has_resumed || has_work || self.proposer.has_work(&self.raft, &self.replicas) {
+        let has_room = self.scheduler.is_awaited(Event::OutputRoom) && !self.exchange.expect_room();
+        let has_work = self.replicas.has_work() || self.proposer.has_work(&self.raft, &self.replicas);
+        if has_resumed || has_room || has_work || !self.signals.is_empty() {
             return Some(Duration::ZERO);
         }
-        let deadline = self.replicas.next_due().map(|(deadline, _)| {
-            Duration::from_nanos(deadline.saturating_sub(self.node_clock.timer_ns()).max(0) as u64)
-        });
-        let deadlines =
-            self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
-        let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns(&self.replicas));
-        let deadlines = deadlines.chain(self.read_barriers.due_ns());
-        let now_ns = self.clock.elapsed_ns();
-        let deadlines = deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(now_ns)));
-        deadline.into_iter().chain(deadlines).min()
+        let streams_ns =
+            self.replicas.next_due().map(|(due_ns, _)| due_ns.saturating_sub(self.node_clock.timer_ns()).max(0) as u64);
+        let due_ns = self.raft.next_due_ns().into_iter().chain(self.scheduler.due_ns()).min();
+        let others_ns = due_ns.map(|due_ns| due_ns.saturating_sub(self.clock.elapsed_ns()));
+        streams_ns.into_iter().chain(others_ns).min().map(Duration::from_nanos)
     }
 
     fn dispatch(&mut self, messages: &[u8]) {
@@ -346,9 +334,7 @@ impl StreamWorker {
                 }
                 Some(InboundKind::Publish) => self.publish(group, batch),
                 Some(InboundKind::DeadLetter) => self.receive_dead_letters(group, batch),
-                Some(InboundKind::DirectGet) => {
-                    self.direct_gets.receive(&mut self.raft, &mut self.replicas, group, batch)
-                }
+                Some(InboundKind::DirectGet) => self.receive_direct_gets(group, batch),
                 Some(InboundKind::Packet) => {
                     let _step = Activity::Raft.enter();
                     let now_ns = self.clock.elapsed_ns();
@@ -368,71 +354,9 @@ impl StreamWorker {
         }
     }
 
-    /// Runs the stream timers. Scheduled messages wait while their stream would reject a publish.
     fn tick_streams(&mut self) {
         let _step = Activity::Timers.enter();
-        for (group, due) in self.replicas.tick() {
-            let rejection = self.check_publish(group, due.records.len() as u64);
-            self.replicas.update(group, |stream, effects| match rejection {
-                None => effects.propose.extend(due.records),
-                Some(_) if due.is_retry => {}
-                Some(ApiError { description, .. }) => self
-                    .events
-                    .warn(format!("the schedules of stream {} are delayed: {description}", stream.setup().name)),
-            });
-        }
-    }
-
-    /// Returns when `run_maintenance` next has work.
-    fn maintenance_due_ns(&self) -> Option<u64> {
-        let has_deferred =
-            self.membership.has_pending() || !self.replicas.damaged.is_empty() || !self.lifecycle.diverged.is_empty();
-        let due = has_deferred.then_some(self.retry_due_ns).into_iter().chain(self.snapshots.due_ns());
-        due.chain(self.scrubber.due_ns())
-            .chain(self.repairs.due_ns(&self.replicas))
-            .chain(self.transfers.due_ns())
-            .chain(self.space.due_ns())
-            .chain(self.checkpoints.due_ns())
-            .chain(self.reencryption.due_ns())
-            .chain([self.file_checks.due_ns()])
-            .min()
-    }
-
-    /// Runs deferred and background work.
-    fn run_maintenance(&mut self) {
-        let _step = Activity::Maintenance.enter();
-        let now_ns = self.clock.elapsed_ns();
-        if now_ns >= self.retry_due_ns {
-            self.retry_due_ns = now_ns + RETRY_NS;
-            self.membership.retry(&mut self.raft, self.clock.elapsed_ns());
-            self.scrubber.request_rebuilds(
-                &self.raft,
-                &mut self.replicas,
-                &mut self.transfers,
-                self.repairs.wanting_rebuild(),
-            );
-            self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
-        }
-        self.check_files(FileChecks::run);
-        self.transfers.advance(&mut self.raft, &mut self.replicas, &self.exchange, now_ns);
-        self.run_repairs();
-        self.checkpoints.finish_running(&mut self.raft, &mut self.replicas, false);
-        self.advance_snapshots();
-        self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
-        self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
-        let all_open = self.lifecycle.all_open() && !self.meta.awaits_state;
-        let _step = Activity::Checkpoint.enter();
-        self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
-    }
-
-    /// Call before checkpoints are started, because a snapshot cannot start while its stream writes one.
-    fn advance_snapshots(&mut self) {
-        self.snapshots.advance(
-            &mut self.raft,
-            &mut self.replicas,
-            |raft, replicas, group| self.checkpoints.start_one(raft, replicas, group),
-            |raft, replicas, group, node| self.repairs.permits_snapshot(raft, replicas, group, node),
-        );
+        self.replicas.tick().into_iter().for_each(|(group, due)| self.propose_schedules(group, due));
     }
 
     fn check_files(&mut self, check: fn(&mut FileChecks, RepairContext<'_>)) {

@@ -10,7 +10,10 @@ use crate::exchange::Request;
 use crate::interface::{Operation, OperationReply, Reply, StreamCounts};
 use crate::replicas::quotas::Writer;
 use crate::replicas::replica::Replica;
+use crate::replicas::{archives, queries};
+use crate::replication::leader_transfer::{self, Prepared};
 use crate::replication::status;
+use crate::scheduler::{Event, Host, Owner, Queue};
 use crate::storage::task_pool::disk_waits;
 use crate::storage::wal::META;
 use crate::worker::lifecycle::OpenRequest;
@@ -68,25 +71,35 @@ impl StreamWorker {
         let _step = enter_activity(&request);
         match request {
             Request::Operation { operation, id } => {
+                if let Some(group) = changed_group(&operation).filter(|group| self.opening.contains(group)) {
+                    return self.execute_once_open(group, Request::Operation { operation, id });
+                }
                 if let Some(result) = self.operate(operation, id).transpose() {
                     self.events.respond(id, result.map(Reply::Operation));
                 }
             }
             Request::Command { group, command, id } => self.replicas.command(&self.raft, group, command, id),
             Request::Query { group, query, id } => {
-                self.read_barriers.query(&self.raft, &mut self.replicas, (group, id), query, self.clock.elapsed_ns())
+                self.respond_from_job(group, id, |job| async move { queries::answer(&job, group, query, id).await })
             }
             Request::ResumeDelivery => self.replicas.deliver_all(),
         }
+    }
+
+    /// The requests that wait for a stream keep their order, also if one of them opens it again.
+    fn execute_once_open(&mut self, group: u32, request: Request) {
+        self.spawn(Owner::NODE, |job| async move {
+            while job.with(|worker| worker.opening.contains(&group)) {
+                job.wait(Event::Free(group)).await;
+            }
+            job.with(|worker| worker.execute(request));
+        });
     }
 
     fn operate(&mut self, operation: Operation, request_id: u64) -> Outcome {
         let now_ns = self.clock.elapsed_ns();
         let status = |worker: &Self, group| status::group(&worker.raft, &worker.replicas, &worker.meta, group, now_ns);
         let reply = |reply| Ok(Some(reply));
-        if let Some(group) = changed_group(&operation) {
-            self.finish_opening(Some(group));
-        }
         match operation {
             Operation::OpenStream { setup, config, placement } => {
                 self.open_stream(OpenRequest { setup: *setup, config: *config, placement }, request_id);
@@ -105,7 +118,10 @@ impl StreamWorker {
                 self.lifecycle.retire(raft, replicas, snapshots, group, &reason).map_err(store_failed)?
             }
             Operation::Archive { group, first, last, bytes } => {
-                self.archives.start(group, (first, last), bytes, request_id);
+                self.respond_from_job(group, request_id, |job| async move {
+                    let chunk = archives::read_chunk(&job, group, first..=last, bytes).await?;
+                    Ok(Reply::Operation(OperationReply::Archive(chunk)))
+                });
                 return Ok(None);
             }
             Operation::Restore { group, entries, is_granted } => {
@@ -123,16 +139,14 @@ impl StreamWorker {
             }
             Operation::ChangeMembers { group, change_id, nodes } => {
                 if self.replicas.get(group).is_some_and(Replica::is_in_memory) {
-                    self.conversions.request(group, change_id, nodes, request_id);
+                    self.convert(group, change_id, nodes, request_id);
                     return Ok(None);
                 }
                 self.membership.request(&mut self.raft, group, change_id, nodes, self.clock.elapsed_ns())
             }
-            Operation::TransferLeadership { group, node } => {
-                self.transfers.start(&self.raft, &mut self.replicas, group, node)
-            }
+            Operation::TransferLeadership { group, node } => leader_transfer::start(self, group, node),
             Operation::CompleteTransfer { group, forwards_pulls } => {
-                self.transfers.proceed(&mut self.replicas, group, forwards_pulls)
+                leader_transfer::proceed(self, group, Prepared { forwards_pulls })
             }
             Operation::ForwardGets { group, account } => self.direct_gets.set_forwarding(group, account),
             Operation::ConfirmLeadership { group } => {
@@ -163,7 +177,10 @@ impl StreamWorker {
                 self.replicas.reads_locally = reads_locally
             }
             Operation::EndSyncIntervals {} => self.raft.end_sync_intervals(now_ns),
-            Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,
+            Operation::SetKeys { keys } => {
+                self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?;
+                self.scheduler.wake(Event::Queued(Queue::Reencryption))
+            }
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),
             Operation::SetBatchLimits { limits } => self.replicas.batch_quota.limits = limits,
             Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
@@ -209,7 +226,8 @@ impl StreamWorker {
                 return reply(OperationReply::Status(Box::new(status)));
             }
             Operation::Inspect {} => {
-                let unhealthy = status::unhealthy(&self.raft, &self.replicas, |group| self.is_opening(group), now_ns);
+                let unhealthy =
+                    status::unhealthy(&self.raft, &self.replicas, |group| self.opening.contains(&group), now_ns);
                 return reply(OperationReply::Inspect(unhealthy));
             }
             Operation::EncryptionStatus {} => {

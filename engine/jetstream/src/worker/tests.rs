@@ -2,6 +2,7 @@
 //!
 //! It also advances the clock, so a slow disk or a busy machine cannot cause an election or a timeout.
 
+mod budgets;
 mod catch_up;
 mod checkpoints;
 mod clocks;
@@ -36,6 +37,7 @@ use crate::exchange::{Exchange, Request};
 use crate::interface::{
     Incident, IncidentKind, NodeConfig, Operation, OperationReply, Placement, Reply, RoleName, StreamEvent,
 };
+use crate::scheduler::{Event, Host};
 use crate::storage::encryption::{DataKey, Keys};
 
 impl Exchange {
@@ -93,6 +95,15 @@ fn new_exchange() -> Arc<Exchange> {
 }
 
 impl StreamWorker {
+    /// Waits for the threads that change a stream's directory, so that their speed does not decide how many steps a test takes.
+    fn finish_tasks(&mut self, group: u32) {
+        if self.dirs.is_writing(group) {
+            self.dirs.wait_for_writes(group);
+            self.scheduler.wake(Event::Io(group));
+        }
+        self.receive_signals();
+    }
+
     fn submit(&mut self, operation: Operation, id: u64) {
         self.execute(Request::Operation { operation, id });
     }
@@ -201,7 +212,11 @@ impl Cluster {
         let config = serde_json::from_str(config).unwrap();
         self.worker(node)
             .submit(Operation::OpenStream { setup: Box::new(setup), config, placement: placement.clone() }, 1);
-        self.worker(node).finish_opening(Some(group));
+        let worker = self.worker(node);
+        while worker.opening.contains(&group) {
+            worker.finish_tasks(group);
+            worker.run_jobs();
+        }
     }
 
     /// Runs one iteration on every node and delivers the packets.
@@ -211,7 +226,9 @@ impl Cluster {
         for member in &mut self.members {
             let Some(worker) = &mut member.worker else { continue };
             worker.run_once(Some(Duration::ZERO));
-            worker.checkpoints.finish_running(&mut worker.raft, &mut worker.replicas, true);
+            Vec::from_iter(worker.replicas.iter().map(|(group, _)| group))
+                .into_iter()
+                .for_each(|group| worker.finish_tasks(group));
             for event in member.outbox.take(usize::MAX) {
                 // The control plane would first stop the group's input.
                 if let StreamEvent::TransferChanged { group, is_active: true } = event {
@@ -537,8 +554,9 @@ fn delivery_state_survives_leadership_transfer() {
     cluster.client_send(leader, InboundKind::Ack, &first[0].reply, b"+ACK");
     cluster.wait_for("another leader", |cluster| cluster.leader(GROUP) == transferee);
     assert!(cluster.sent.iter().all(|sent| !sent.reply.starts_with("$JS.ACK")), "{:?}", cluster.sent);
-    let reply =
-        cluster.request(transferee, |worker| worker.replicas.query(GROUP, Query::Consumer { name: "C".into() }, 9));
+    let reply = cluster.request(transferee, |worker| {
+        worker.execute(Request::Query { group: GROUP, query: Query::Consumer { name: "C".into() }, id: 9 })
+    });
     let Reply::Query(QueryReply::Consumer(consumer)) = reply else { panic!("{reply:?}") };
     assert_eq!((consumer.num_ack_pending, consumer.num_pending), (39, 20), "{consumer:?}");
 }

@@ -8,7 +8,7 @@ use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
 use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use crate::encoding::headers::{push_line, push_number, push_with};
-use crate::store::{BlockStorage, Step, Store, Tally, Unfinished, Unreadable, MESSAGE_WORK};
+use crate::store::{BlockStorage, Step, Store, Tally, Unfinished, Unreadable, LOAD_TIMEOUT_NS, MESSAGE_WORK};
 
 /// Result of looking for the next message.
 enum Next {
@@ -28,8 +28,9 @@ enum Next {
 
 /// Delay before an unreadable message is tried again.
 const READ_RETRY_NS: i64 = 50_000_000;
-/// Delay before the search for a key asks again for a message that is being loaded.
-const KEY_LOAD_RETRY_NS: i64 = 500_000;
+/// The work of sending a message, and the bytes of it that count as one more unit.
+const DELIVERY_WORK: u64 = 1;
+const BYTES_PER_WORK: usize = 512;
 
 impl Consumer {
     /// Delivers messages up to the consumer's allowance. Returns true if more may be ready.
@@ -54,7 +55,9 @@ impl Consumer {
             if !self.deliver_one(ctx) {
                 return self.leader.is_searching;
             }
-            self.leader.pacing.spend(&mut allowance, ctx.out.outgoing.len() - start);
+            let bytes = ctx.out.outgoing.len() - start;
+            self.leader.pacing.spend(&mut allowance, bytes);
+            ctx.store.add_work(DELIVERY_WORK + (bytes / BYTES_PER_WORK) as u64);
         }
         let Some(retry_ns) = self.leader.pacing.interrupt(ctx.now_ns) else { return true };
         self.leader.wake_ns = self.leader.wake_ns.max(retry_ns);
@@ -82,7 +85,7 @@ impl Consumer {
             Next::NoFreeKey(cause) => {
                 match cause {
                     NoMessage::KeysBusy | NoMessage::LookAheadFull => self.finish_no_wait_requests(ctx),
-                    NoMessage::Loading => self.leader.wake_ns = ctx.now_ns + KEY_LOAD_RETRY_NS,
+                    NoMessage::Loading => self.await_load(ctx.now_ns),
                     NoMessage::Unreadable => self.await_repair(ctx.now_ns),
                     NoMessage::Unfinished => {}
                 }
@@ -103,8 +106,8 @@ impl Consumer {
             }
         };
         let seq = if is_redelivery { seq } else { self.replaced_before(seq).unwrap_or(seq) };
-        if let Some(retry_ns) = self.leader.pacing.await_disk(seq, ctx.store, ctx.now_ns) {
-            self.leader.wake_ns = retry_ns;
+        if !self.leader.pacing.prefetch(seq, ctx.store) {
+            self.await_load(ctx.now_ns);
             return false;
         }
         if self.config.replay_policy == ReplayPolicy::Original && !is_redelivery && !self.is_replay_due(seq, ctx) {
@@ -475,6 +478,12 @@ impl Consumer {
                 self.leader.runs.push(DeliveryRun { seq, consumer_seq, length: 1 });
             }
         }
+    }
+
+    /// Pauses delivery until another thread has loaded a message.
+    #[cold]
+    fn await_load(&mut self, now_ns: i64) {
+        (self.leader.wake_ns, self.leader.awaits_load) = (now_ns + LOAD_TIMEOUT_NS, true);
     }
 
     /// Pauses delivery at an unreadable message, which is either repaired or declared lost and removed.

@@ -150,6 +150,8 @@ struct LeaderState {
     is_expiring: bool,
     /// Earliest time of the next delivery; 0 if it is not delayed.
     wake_ns: i64,
+    /// The end of a load ends that delay.
+    awaits_load: bool,
     /// Time of the last delivery or timer restart. Once that is logged, every replica has the time of its entry here.
     delivered_ns: i64,
     /// For `ReplayPolicy::Original`: when the previous message was sent, and its timestamp.

@@ -1,4 +1,4 @@
-//! Keeps a consumer with a backlog from delaying other clients (ADR-0062).
+//! Keeps a consumer with a backlog from delaying other clients.
 //!
 //! A backlog is sent in small slices, each once the earlier output has left, and only from memory. Messages that arrive
 //! meanwhile add to the consumer's allowance, so that it keeps up with its stream.
@@ -13,9 +13,8 @@ const SLICE_BYTES: usize = 128 << 10;
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// Other traffic can keep the queue that long, so after this wait the consumer gets a whole pass.
 const HOLD_NS_MAX: i64 = 10_000_000;
-/// Bounds of the interval at which a waiting consumer checks the queue or the disk.
-const POLL_NS_MIN: i64 = 100_000;
-const POLL_NS_MAX: i64 = 5_000_000;
+/// Interval at which a waiting consumer checks the queue. The kernel does not say when the router has read from it.
+const POLL_NS: i64 = 100_000;
 /// Messages that were stored over a longer time than this are a backlog.
 const RECENT_NS: i64 = 250_000_000;
 
@@ -29,9 +28,8 @@ pub(super) struct Pacing {
     arrived: u64,
     /// The last pass ended because its allowance was used up.
     has_backlog: bool,
-    /// When the current wait for the queue or the disk began; 0 if there is none.
+    /// When the current wait for the queue began; 0 if there is none.
     held_since_ns: i64,
-    loading_since_ns: i64,
     window: ReadWindow,
 }
 
@@ -78,33 +76,24 @@ impl Pacing {
     /// Ends a pass that used up its allowance. Returns when to try again if the consumer must wait for the queue.
     pub(super) fn interrupt(&mut self, now_ns: i64) -> Option<i64> {
         self.has_backlog = true;
-        (self.held_since_ns != 0 && self.arrived == 0).then(|| next_poll_ns(now_ns, POLL_NS_MIN))
+        (self.held_since_ns != 0 && self.arrived == 0).then(|| next_poll_ns(now_ns))
     }
 
-    /// Returns when to try again if `seq` must first be loaded from the disk.
+    /// Returns false if `seq` must first be loaded from the disk.
     #[inline]
-    pub(super) fn await_disk(&mut self, seq: u64, store: &mut Store<impl BlockStorage>, now_ns: i64) -> Option<i64> {
-        if store.prefetch(seq, &mut self.window) {
-            self.loading_since_ns = 0;
-            return None;
-        }
-        if self.loading_since_ns == 0 {
-            self.loading_since_ns = now_ns;
-        }
-        Some(next_poll_ns(now_ns, ((now_ns - self.loading_since_ns) / 4).clamp(POLL_NS_MIN, POLL_NS_MAX)))
+    pub(super) fn prefetch(&mut self, seq: u64, store: &mut Store<impl BlockStorage>) -> bool {
+        store.prefetch(seq, &mut self.window)
     }
 
-    /// Returns why the consumer waits, if it is for the disk or the queue.
-    pub(super) fn wait_reason(&self) -> Option<&'static str> {
-        let loading = (self.loading_since_ns != 0).then_some("the next message is being read from the disk");
-        loading.or((self.held_since_ns != 0).then_some("earlier deliveries are still being sent"))
+    pub(super) fn awaits_queue(&self) -> bool {
+        self.held_since_ns != 0
     }
 }
 
 /// Rounds the time, so that waiting consumers wake together and none finds the queue always just refilled.
-fn next_poll_ns(now_ns: i64, delay_ns: i64) -> i64 {
-    let due_ns = now_ns + delay_ns + POLL_NS_MIN;
-    due_ns - due_ns % POLL_NS_MIN
+fn next_poll_ns(now_ns: i64) -> i64 {
+    let due_ns = now_ns + 2 * POLL_NS;
+    due_ns - due_ns % POLL_NS
 }
 
 #[cfg(test)]

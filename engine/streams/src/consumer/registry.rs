@@ -47,6 +47,8 @@ pub(crate) struct Consumers {
     refiltered: BTreeSet<u32>,
     /// Consumers that may have messages to deliver.
     ready: Vec<u32>,
+    /// Consumers that may be waiting for a load.
+    loading: BTreeSet<u32>,
     /// Deadlines with their consumer number. Entries may be stale.
     timers: BinaryHeap<Reverse<(i64, u32)>>,
     matches: Vec<u32>,
@@ -71,6 +73,7 @@ impl Consumers {
             free_lists: Vec::new(),
             refiltered: BTreeSet::new(),
             ready: Vec::new(),
+            loading: BTreeSet::new(),
             timers: BinaryHeap::new(),
             matches: Vec::new(),
             lookups: 0,
@@ -483,9 +486,24 @@ impl Consumers {
             if consumer.leader.queued {
                 self.ready.push(number);
             }
+            if consumer.leader.awaits_load {
+                self.loading.insert(number);
+            }
             self.schedule(number);
         }
         self.ready.drain(..served);
+    }
+
+    /// Wakes the consumers that wait for a load, and returns whether there may have been any.
+    pub(crate) fn on_loaded(&mut self) -> bool {
+        let loading = std::mem::take(&mut self.loading);
+        for &number in &loading {
+            if let Some(consumer) = self.list.get_mut(number).filter(|consumer| consumer.leader.awaits_load) {
+                (consumer.leader.wake_ns, consumer.leader.awaits_load) = (0, false);
+                self.wake(number);
+            }
+        }
+        !loading.is_empty()
     }
 
     /// Returns whether any consumer is ready to deliver.

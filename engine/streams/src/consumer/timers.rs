@@ -104,7 +104,7 @@ impl Consumer {
             self.record_deliveries(ctx.out);
         }
         if self.leader.wake_ns <= now_ns {
-            self.leader.wake_ns = 0;
+            (self.leader.wake_ns, self.leader.awaits_load) = (0, false);
         }
         if self.paused_until_ns != i64::MIN && self.paused_until_ns <= now_ns {
             self.paused_until_ns = i64::MIN;
@@ -240,11 +240,11 @@ impl Consumer {
             return Some("a new leader lets the workers finish the messages of the previous one");
         }
         if self.leader.wake_ns > now_ns {
-            return self
-                .leader
-                .pacing
-                .wait_reason()
-                .or(Some("rate_limit_bps or the replay policy delays the next message"));
+            return Some(match (self.leader.awaits_load, self.leader.pacing.awaits_queue()) {
+                (true, _) => "the next message is being read from the disk",
+                (_, true) => "earlier deliveries are still being sent",
+                _ => "rate_limit_bps or the replay policy delays the next message",
+            });
         }
         let is_eligible =
             |request: &PullRequest| !request.is_held && self.is_eligible(request, self.leader.num_pending.unwrap_or(0));

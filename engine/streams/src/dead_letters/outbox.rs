@@ -135,6 +135,11 @@ impl Outbox {
         self.queues.values_mut().for_each(Queue::reset_attempts);
     }
 
+    /// Returns whether a queue was waiting for a load.
+    pub(crate) fn on_loaded(&mut self) -> bool {
+        self.queues.values_mut().map(Queue::on_loaded).filter(|was_waiting| *was_waiting).count() > 0
+    }
+
     /// Returns when the next batch is due, or `i64::MAX`.
     #[inline]
     pub(crate) fn due_ns(&self) -> i64 {

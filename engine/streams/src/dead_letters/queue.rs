@@ -7,7 +7,7 @@ use super::wire::{self, Batch, Receipt, LOOPED, RECEIPT};
 use crate::api::{Effects, StreamContext};
 use crate::api::{Notification, NotificationKind};
 use crate::entry::{push_record, RecordKind};
-use crate::store::{BlockStorage, LoadPoll, Store};
+use crate::store::{BlockStorage, LoadWait, Store};
 
 /// At either limit, the target's consumers deliver no new messages. Those already delivered can still join the queue.
 const BACKLOG_LETTERS: usize = 4096;
@@ -55,7 +55,7 @@ struct Attempts {
     unanswered: i64,
     /// Why the letters are stuck; empty if they are not.
     error: String,
-    load: LoadPoll,
+    load: LoadWait,
 }
 
 /// Letters in ID order. Every batch starts at the first, so the target never sees a gap.
@@ -85,6 +85,11 @@ impl Queue {
 
     pub(super) fn due_ns(&self) -> i64 {
         self.attempts.due_ns.max(self.attempts.load.due_ns())
+    }
+
+    /// Returns whether the queue was waiting for a load.
+    pub(super) fn on_loaded(&mut self) -> bool {
+        self.attempts.load.end()
     }
 
     pub(super) fn reset_attempts(&mut self) {

@@ -457,13 +457,13 @@ impl<F: WalFiles> MultiRaft<F> {
         let wal = self.wal.marker_due_ns().into_iter().chain(self.wal.retry_ns()).chain(self.eviction_due_ns());
         let is_idle = !self.wal.is_writing();
         let due_ns = wal.filter(|_| is_idle).chain([self.due_ns]).chain(self.deferred.due_ns);
-        let due_ns = due_ns
-            .chain(self.background.overlap_due_ns)
-            .chain(self.wal_reads.due_ns(is_idle && self.wal.fault().is_none()))
-            .min();
+        let due_ns = due_ns.chain(self.background.overlap_due_ns).min();
         let has_records = self.wal.is_pending() || self.has_unsynced_removals();
         let can_write = is_idle && self.wal.fault().is_none();
-        let busy = !self.dirty.is_empty() || self.nodes.has_packets() || has_records && can_write;
+        let busy = !self.dirty.is_empty()
+            || self.nodes.has_packets()
+            || has_records && can_write
+            || self.wal_reads.has_ended(can_write);
         if busy { Some(0) } else { due_ns }.filter(|due_ns| *due_ns < u64::MAX)
     }
 
@@ -544,6 +544,11 @@ impl<F: WalFiles> MultiRaft<F> {
     pub fn other_nodes(&self, group: GroupId) -> impl Iterator<Item = u32> + '_ {
         let peers = self.replicas.get(&group).into_iter().flat_map(|replica| replica.members().all());
         peers.map(|peer| peer.node).filter(|&node| node != self.settings.node)
+    }
+
+    /// Returns the groups that have had input since the last `ready`.
+    pub fn changed_groups(&self) -> &[GroupId] {
+        &self.dirty
     }
 
     /// Returns the role last reported in `Ready::roles`.

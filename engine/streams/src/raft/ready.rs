@@ -93,6 +93,7 @@ impl<F: WalFiles> MultiRaft<F> {
             }
             self.advance_group(group, now_ns, out);
         }
+        out.advanced = dirty;
         self.send_durable_messages(now_ns);
         if !self.wal.is_writing() {
             self.evict(now_ns, out);

@@ -362,6 +362,8 @@ pub struct Ready {
     pub payload_files: Vec<(GroupId, PayloadFile)>,
     /// Entries to apply, in log order per group. A stream ignores indexes that it has already applied.
     pub committed: Vec<CommittedEntry>,
+    /// The groups whose state may have changed. Unlike the other lists, each `ready` replaces this one.
+    pub advanced: Vec<GroupId>,
     /// Role changes.
     pub roles: Vec<(GroupId, Role)>,
     /// Completed membership changes, reported on the leader.

@@ -7,16 +7,12 @@ use super::types::GroupId;
 use super::MultiRaft;
 use crate::wal::{LogPosition, RecordReads, Wal, WalFiles};
 
-/// How often a read in progress is checked.
-const POLL_NS: u64 = 200_000;
-
 /// The reads in progress.
 #[derive(Debug, Default)]
 pub(super) struct WalReads {
     /// The groups whose followers wait, in the order in which their reads end.
     pub(super) for_followers: VecDeque<(GroupId, RecordReads)>,
     relocations: VecDeque<Relocation>,
-    polled_ns: u64,
 }
 
 /// Entries that are written to the WAL again once they have been read.
@@ -36,9 +32,10 @@ pub(super) enum RelocationReason {
 }
 
 impl WalReads {
-    pub(super) fn due_ns(&self, can_relocate: bool) -> Option<u64> {
-        (!self.for_followers.is_empty() || can_relocate && !self.relocations.is_empty())
-            .then_some(self.polled_ns + POLL_NS)
+    /// Returns whether the next `ready` can use a read. The thread that ends one wakes the caller of `ready`.
+    pub(super) fn has_ended(&self, can_relocate: bool) -> bool {
+        self.for_followers.front().is_some_and(|(_, reads)| reads.has_ended())
+            || can_relocate && self.relocations.front().is_some_and(|next| next.reads.has_ended())
     }
 
     pub(super) fn is_reading_for(&self, reason: RelocationReason) -> bool {
@@ -54,7 +51,6 @@ pub(super) fn read_slots<'a>(wal: &mut Wal<impl WalFiles>, slots: impl Iterator<
 impl<F: WalFiles> MultiRaft<F> {
     /// Lets the groups whose reads have ended send again.
     pub(super) fn poll_wal_reads(&mut self, now_ns: u64) {
-        self.wal_reads.polled_ns = now_ns;
         while let Some(&(group, _)) = self.wal_reads.for_followers.front().filter(|(_, reads)| reads.has_ended()) {
             self.wal_reads.for_followers.pop_front();
             self.with_replica(group, now_ns, |_, _| {});

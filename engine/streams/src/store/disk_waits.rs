@@ -1,4 +1,4 @@
-//! Ends a step early if its next read would wait for the disk, and has another thread load the data (ADR-0062).
+//! Ends a step early if its next read would wait for the disk, and has another thread load the data.
 //!
 //! These checks only decide where a job pauses. The read that follows verifies the data and reports errors as any other.
 
@@ -7,22 +7,24 @@ use super::segment::Segment;
 use super::work::{Step, Unfinished, STEP_WORK};
 use super::{compression, index_file, Store};
 
-const POLL_NS_MIN: i64 = 200_000;
-const POLL_NS_MAX: i64 = 50_000_000;
+/// A consumer or a timer that waits for a load asks again after this time, unless it has learned of the load's end.
+pub(crate) const LOAD_TIMEOUT_NS: i64 = 50_000_000;
 
-/// When a timer that waits for a load runs again. The pause grows, because thousands of streams may be waiting.
+/// The wait of a timer for a load.
 #[derive(Debug, Default)]
-pub(crate) struct LoadPoll {
-    since_ns: Option<i64>,
+pub(crate) struct LoadWait {
     due_ns: i64,
 }
 
-impl LoadPoll {
+impl LoadWait {
     /// Notes whether the timer has found its data.
     pub(crate) fn record(&mut self, is_loaded: bool, now_ns: i64) {
-        let since_ns = self.since_ns.unwrap_or(now_ns);
-        let due_ns = now_ns + ((now_ns - since_ns) / 4).clamp(POLL_NS_MIN, POLL_NS_MAX);
-        *self = if is_loaded { Self::default() } else { Self { since_ns: Some(since_ns), due_ns } };
+        self.due_ns = if is_loaded { 0 } else { now_ns + LOAD_TIMEOUT_NS };
+    }
+
+    /// Returns whether the timer was waiting.
+    pub(crate) fn end(&mut self) -> bool {
+        std::mem::take(&mut self.due_ns) != 0
     }
 
     /// Returns a time in the past unless the timer waits.

@@ -66,7 +66,7 @@ pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
 pub use count::Tally;
 pub(crate) use damage::UNKNOWN_SUBJECT;
-pub(crate) use disk_waits::LoadPoll;
+pub(crate) use disk_waits::{LoadWait, LOAD_TIMEOUT_NS};
 pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, LoadPriority, MemoryBlocks, StorageError, Unreadable};
 pub use filter::Filter;

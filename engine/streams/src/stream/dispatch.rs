@@ -196,12 +196,25 @@ impl<B: BlockStorage> Stream<B> {
     /// Delivers available messages. Call once per iteration, after input is handled and entries are applied, unless the
     /// receivers are backed up. Each consumer has a byte budget; [`Stream::next_due_ns`] reports remaining work.
     pub fn deliver(&mut self, now_ns: i64, out: &mut Effects) {
+        self.deliver_within(u64::MAX, now_ns, out);
+    }
+
+    /// Like [`Stream::deliver`], for a step of at most so much work.
+    pub fn deliver_within(&mut self, work: u64, now_ns: i64, out: &mut Effects) {
         if self.env.is_leader() && self.may_deliver() {
             self.update_noting(out);
             let ctx = &mut self.env.context(out);
             let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
+            ctx.step = ctx.step.min(ctx.store.begin_step(work));
             consumers.deliver(&mut ctx);
         }
+    }
+
+    /// Call when a load that [`BlockStorage::prefetch`] has started ends. Returns whether a consumer or a timer was waiting.
+    pub fn on_loaded(&mut self) -> bool {
+        let (consumers, letters) =
+            (self.contents.consumers_mut().on_loaded(), self.dead_letters.outbox_mut().on_loaded());
+        consumers | letters | self.leader.expiry_load.end() | self.leader.firing_load.end()
     }
 
     /// Returns whether `deliver` has consumers to serve.

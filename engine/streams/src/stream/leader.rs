@@ -2,7 +2,7 @@
 
 use crate::api::{Effects, StreamConfig};
 use crate::entry::{push_record, RecordKind};
-use crate::store::LoadPoll;
+use crate::store::LoadWait;
 
 /// Delay between retries of failed block writes.
 const RETRY_NS: i64 = 500_000_000;
@@ -35,8 +35,8 @@ pub(super) struct LeaderSchedule {
     /// The sum of the wall clock's steps since the last entry.
     stepped_ns: i64,
     /// The waits for the oldest message, whose time decides the next expiry, and for the message of a schedule.
-    pub(super) expiry_load: LoadPoll,
-    pub(super) firing_load: LoadPoll,
+    pub(super) expiry_load: LoadWait,
+    pub(super) firing_load: LoadWait,
 }
 
 impl LeaderSchedule {

@@ -10,7 +10,8 @@
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
 //! - After [`Stream::apply_within`], call [`Stream::continue_applying`] and hold back reads while [`Stream::is_busy`].
-//! - Also call it while [`Stream::is_reading`], and collect [`Stream::take_answers`].
+//! - Also call it while [`Stream::is_reading`], and collect [`Stream::take_answer`].
+//! - Call [`Stream::on_loaded`] when a background load ends.
 //! - Pass each entry to [`Stream::record_outcome`] and [`Stream::record_clock`] before proposing it.
 //! - Call [`Stream::begin_replay`] after opening.
 //! - Pass a monotonic time as `now_ns`, stamp entries with the wall clock, and relate the two with [`Stream::set_clock`].
@@ -63,7 +64,6 @@ pub use dispatch::InboundKind;
 pub use info_template::{InfoTemplate, NamedPeer, ReplicaList};
 pub use log_progress::Digest;
 pub use publishing::DueSchedules;
-pub use reads::QueryAnswer;
 pub use survey::SurveyBudget;
 pub use waiting::Dependency;
 

@@ -1,4 +1,4 @@
-//! Gets, stream info and the consumers of a backup, which continue over several steps if they are long (ADR-0062).
+//! Gets, stream info and the consumers of a backup, which continue over several steps if they are long.
 //!
 //! No entry is applied while a read is unfinished, so its answer describes one moment. No read starts while an entry waits,
 //! so reads and entries take turns.
@@ -18,11 +18,9 @@ const FIRST_ATTEMPTS_PER_STEP: u64 = 8;
 
 /// The result of a query that [`Stream::start_query`] has left unfinished.
 #[derive(Debug)]
-pub struct QueryAnswer {
-    /// Identifies the query.
-    pub request_id: u64,
-    /// Its result.
-    pub result: Result<QueryReply, ApiError>,
+struct QueryAnswer {
+    request_id: u64,
+    result: Result<QueryReply, ApiError>,
 }
 
 /// A query that may be long, with its progress.
@@ -64,10 +62,15 @@ impl<B: BlockStorage> Stream<B> {
         !self.reads.unfinished.is_empty()
     }
 
-    /// Takes the results of the queries that have finished since the last call.
-    #[inline]
-    pub fn take_answers(&mut self) -> Vec<QueryAnswer> {
-        std::mem::take(&mut self.reads.answers)
+    /// Returns whether [`Stream::take_answer`] has a result for any query.
+    pub fn has_answers(&self) -> bool {
+        !self.reads.answers.is_empty()
+    }
+
+    /// Takes the result of a long query if it has finished.
+    pub fn take_answer(&mut self, request_id: u64) -> Option<Result<QueryReply, ApiError>> {
+        let at = self.reads.answers.iter().position(|answer| answer.request_id == request_id)?;
+        Some(self.reads.answers.swap_remove(at).result)
     }
 
     /// Begins the first step of a read.
@@ -82,7 +85,7 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Like [`Stream::query`], but returns `None` if the query is long. Its result then comes from
-    /// [`Stream::take_answers`].
+    /// [`Stream::take_answer`].
     pub fn start_query(&mut self, query: Query, request_id: u64, now_ns: i64) -> Option<Result<QueryReply, ApiError>> {
         let mut lookup = match query {
             Query::Info(request) => Lookup::Info(request, InfoDetails::default()),

@@ -10,7 +10,7 @@ use natsfleet_driver::host;
 use super::output::{perform, Operation, Performed};
 use crate::storage::task_pool::{wait_for_task, TaskPool};
 
-type OnDone = Arc<dyn Fn() + Send + Sync>;
+pub(super) type OnDone = Arc<dyn Fn() + Send + Sync>;
 
 struct WalThread {
     pool: TaskPool,
@@ -67,6 +67,10 @@ impl WalThreads {
     /// Each thread calls `on_done` after each job.
     pub(super) fn new(on_done: impl Fn() + Send + Sync + 'static) -> Self {
         Self { threads: Vec::new(), jobs: VecDeque::new(), on_done: Arc::new(on_done) }
+    }
+
+    pub(super) fn on_done(&self) -> OnDone {
+        Arc::clone(&self.on_done)
     }
 
     pub(super) fn submit(&mut self, operations: Vec<Operation>) {

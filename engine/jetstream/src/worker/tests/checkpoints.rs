@@ -8,13 +8,12 @@ use natsfleet_streams::stream::InboundKind;
 
 use super::{Cluster, CONFIG, GROUP, STEP_NS};
 use crate::interface::{Operation, StreamEvent};
+use crate::maintenance::checkpoints::{self, Rounds};
 use crate::storage::file_system::DIRECTORY_SYNCS;
 
 /// Starts the two checkpoints that release a stream's log.
 fn start_checkpoints(cluster: &mut Cluster) {
-    let worker = cluster.worker(1);
-    worker.checkpoints.enqueue([GROUP].into_iter());
-    worker.checkpoints.run(&mut worker.raft, &mut worker.replicas, true);
+    checkpoints::start(cluster.worker(1), GROUP, Rounds::Two);
 }
 
 fn is_checkpointing(cluster: &mut Cluster) -> bool {
@@ -56,12 +55,11 @@ fn worker_sleeps_until_the_end_of_a_checkpoint_wakes_it() {
     cluster.checkpoint(1);
     cluster.publish(10, b"one");
     start_checkpoints(&mut cluster);
-    let worker = cluster.worker(1);
-    assert!(worker.checkpoints.due_ns().is_none_or(|due_ns| due_ns > worker.clock.elapsed_ns() + 100_000_000));
+    // The test's clock stands still, so no deadline can end a wait.
     while is_checkpointing(&mut cluster) {
         let worker = cluster.worker(1);
-        assert!(worker.exchange.take(Some(Duration::from_secs(60))).is_woken);
-        worker.checkpoints.finish_running(&mut worker.raft, &mut worker.replicas, false);
+        let timeout = worker.timeout().filter(Duration::is_zero);
+        worker.run_once(timeout);
     }
     assert!(!needs_checkpoint(&mut cluster));
 }

@@ -3,6 +3,7 @@
 use natsfleet_streams::formats::Rule;
 
 use super::*;
+use crate::worker::jobs::UPKEEP_NS;
 
 const CONFIG: &str = r#"{"name":"S","subjects":["a.*"]}"#;
 const SUBJECTS: usize = 20;
@@ -26,11 +27,8 @@ fn page_files(cluster: &Cluster) -> Vec<PathBuf> {
 }
 
 fn run_file_checks(cluster: &mut Cluster) {
-    let due_ns = cluster.worker(1).file_checks.due_ns();
-    cluster.wait_for("the file checks", |cluster| {
-        cluster.wall_ns.fetch_add(100 * STEP_NS, Ordering::Relaxed);
-        cluster.worker(1).file_checks.due_ns() > due_ns
-    });
+    cluster.wall_ns.fetch_add(UPKEEP_NS, Ordering::Relaxed);
+    cluster.step();
 }
 
 fn keys(ids: &[u64]) -> Keys {

@@ -201,7 +201,7 @@ fn queries() {
         check(query, |leader| {
             let result = leader.stream.start_query(serde_json::from_str(query).unwrap(), 1, 0);
             leader.settle();
-            json!(result.unwrap_or_else(|| leader.stream.take_answers().remove(0).result).unwrap())
+            json!(result.unwrap_or_else(|| leader.stream.take_answer(1).unwrap()).unwrap())
         });
     }
 }

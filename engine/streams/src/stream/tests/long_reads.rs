@@ -81,8 +81,7 @@ fn queries_are_split() {
         let (mut harness, query) = (filled(STEP), || serde_json::from_value::<Query>(request.clone()).unwrap());
         let at_once = harness.stream.query(query(), 0);
         assert!(harness.stream.start_query(query(), 7, 0).is_none() && finish(&mut harness) > 1, "{request}");
-        let [answer] = harness.stream.take_answers().try_into().unwrap();
-        assert_eq!((answer.request_id, format!("{:?}", answer.result)), (7, format!("{at_once:?}")));
+        assert_eq!(format!("{:?}", harness.stream.take_answer(7).unwrap()), format!("{at_once:?}"));
     }
 }
 

@@ -166,6 +166,6 @@ fn backup_is_collected_in_steps_and_pages() {
             stream.continue_applying(stream.store().begin_step(STEP), out)
         });
     }
-    assert_eq!(json!(harness.stream.take_answers().remove(0).result.unwrap()), json!([whole[0]]));
+    assert_eq!(json!(harness.stream.take_answer(1).unwrap().unwrap()), json!([whole[0]]));
     assert_eq!(harness.query(json!({"consumer_states": {"after": "c"}})), json!([whole[1]]));
 }

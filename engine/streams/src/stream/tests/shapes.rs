@@ -169,7 +169,7 @@ impl Stepper {
                 let mut result = None;
                 self.step(|harness| result = harness.stream.start_query(query, 2, harness.now_ns));
                 self.settle();
-                let result = result.or_else(|| self.harness.stream.take_answers().pop().map(|answer| answer.result));
+                let result = result.or_else(|| self.harness.stream.take_answer(2));
                 listed = json!(result.unwrap().unwrap())["total"].as_u64().unwrap_or(1);
             }
             Operation::Get(body) => self.step(|harness| {
