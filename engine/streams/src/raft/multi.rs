@@ -419,6 +419,9 @@ impl<F: WalFiles> MultiRaft<F> {
         if change != LivenessChange::Unchanged {
             self.handle_node_return(node, change == LivenessChange::Restarted, now_ns);
         }
+        if self.nodes.is_heartbeat_near(node, now_ns, self.settings.heartbeat_ns) {
+            self.due_ns = self.due_ns.min(now_ns);
+        }
         while let Some(envelope) = Envelope::decode(&mut reader, node, self.settings.node) {
             match envelope.message {
                 _ if !envelope.is_in_range() => {}

@@ -139,19 +139,22 @@ impl Nodes {
         &mut peer.packets[last]
     }
 
-    /// Queues an empty packet for each peer that was sent nothing for `heartbeat_ns`. Returns when the next one is due.
+    /// Returns whether a heartbeat to `node` is due within half of its interval.
+    ///
+    /// Such a heartbeat goes out early when the node is awake anyway. The heartbeats of an idle cluster then come in one burst
+    /// for each interval, which costs much less than a wake-up for each of them.
+    pub fn is_heartbeat_near(&self, node: u32, now_ns: u64, heartbeat_ns: u64) -> bool {
+        let is_near = |peer: &Node| now_ns > peer.last_sent_ns + heartbeat_ns / 2 || peer.last_sent_ns == 0;
+        self.peers.get(&node).is_some_and(|peer| peer.shares_group && is_near(peer))
+    }
+
+    /// Queues an empty packet for each peer whose heartbeat is near. Returns when the next one is due.
     pub fn send_heartbeats(&mut self, now_ns: u64, heartbeat_ns: u64) -> Option<u64> {
-        let due: Vec<u32> = self.peers.iter().filter(|(_, node)| node.shares_group).map(|(node, _)| *node).collect();
-        for node in &due {
-            if self
-                .peers
-                .get(node)
-                .is_some_and(|peer| now_ns >= peer.last_sent_ns + heartbeat_ns || peer.last_sent_ns == 0)
-            {
-                self.packet(*node, now_ns.max(1));
-            }
+        let near = self.peers.keys().copied().filter(|&node| self.is_heartbeat_near(node, now_ns, heartbeat_ns));
+        for node in Vec::from_iter(near) {
+            self.packet(node, now_ns.max(1));
         }
-        due.iter().filter_map(|node| self.peers.get(node)).map(|peer| peer.last_sent_ns + heartbeat_ns).min()
+        self.peers.values().filter(|peer| peer.shares_group).map(|peer| peer.last_sent_ns + heartbeat_ns).min()
     }
 
     /// Queues an empty packet for a node that gets no heartbeats. Its groups may still count this node as a member, and
