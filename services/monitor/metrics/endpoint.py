@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from starlette.requests import Request
 
@@ -61,6 +61,7 @@ OPTIONAL_VIEWS: Final[Mapping[str, Mapping[str, Any]]] = {
 ACCOUNTS_MAX: Final = 256
 """Maximum number of accounts to fetch details for. Each takes a separate request."""
 
+_OptionsByView: TypeAlias = Mapping[str, Mapping[str, Any]]
 _PREFIX: Final = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,63}", re.ASCII)
 
 
@@ -78,11 +79,12 @@ class MetricsEndpoint:
         self, servers: ServerQueryClient, *, requests: Mapping[str, int], processes: Callable[[], Sequence[RoleUsage]]
     ) -> None:
         self._servers = servers
-        self._options: Mapping[str, Mapping[str, Any]] = {
+        self._options: _OptionsByView = {
             "varz": {HTTP_REQUESTS: requests},
             "accstatz": {"include_unused": True},
-            "jsz": {"consumer": True, "config": True, "raft": True},
+            "jsz": {"consumer": True, "config": True, "stream_leader_only": True},
         }
+        self._exporter_options = {**self._options, "jsz": {"consumer": True, "config": True, "raft": True}}
         self._processes = processes
         self._internal_errors = 0
 
@@ -103,7 +105,7 @@ class MetricsEndpoint:
         try:
             if names:
                 return await self._render_exporter_metrics(server, prefix)
-            views = await self._fetch_views(NATIVE_VIEWS, server)
+            views = await self._fetch_views(NATIVE_VIEWS, server, self._options)
         except NoSuchServerError as error:
             return render_error(str(error), status=NOT_FOUND)
         except ScrapeError as error:
@@ -117,7 +119,7 @@ class MetricsEndpoint:
         return HttpResponse(200, *exposition.encode_metrics(metrics, use_openmetrics=use_openmetrics))
 
     async def _render_exporter_metrics(self, server: str, prefix: str) -> HttpResponse:
-        views = await self._fetch_views(EXPORTER_VIEWS, server)
+        views = await self._fetch_views(EXPORTER_VIEWS, server, self._exporter_options)
         account_names = views["accountz"].get("accounts", [])[:ACCOUNTS_MAX]
         from services.monitor.metrics import exporter, exposition, shapes
 
@@ -129,13 +131,13 @@ class MetricsEndpoint:
         # The exporter's metric names are not valid OpenMetrics.
         return HttpResponse(200, *exposition.encode_metrics(collector.collect(views, accounts), use_openmetrics=False))
 
-    async def _fetch_views(self, names: Iterable[str], server: str) -> dict[str, Any]:
-        return {name: await self._fetch_view(name, server) for name in names}
+    async def _fetch_views(self, names: Iterable[str], server: str, options: _OptionsByView) -> dict[str, Any]:
+        return {name: await self._fetch_view(name, server, options.get(name, {})) for name in names}
 
-    async def _fetch_view(self, name: str, server: str) -> Any:
+    async def _fetch_view(self, name: str, server: str, options: Mapping[str, Any]) -> Any:
         from services.monitor.metrics.shapes import VIEW_SHAPES
 
-        reply = await self._query(name, server, self._options.get(name, {}), VIEW_SHAPES[name])
+        reply = await self._query(name, server, options, VIEW_SHAPES[name])
         if reply.code == UNAVAILABLE and name in OPTIONAL_VIEWS:
             return OPTIONAL_VIEWS[name]
         if reply.error:
