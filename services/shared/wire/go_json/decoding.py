@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from calendar import monthrange
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
@@ -192,7 +193,9 @@ def _decode_stored_metadata(value: object, path: str) -> dict[str, str]:
     if not value:
         return {}
     entries = value if isinstance(value, dict) else {"": value}
-    return {key: (item or "") if isinstance(item, str | None) else json.dumps(item) for key, item in entries.items()}
+    texts = ((key, (item or "") if isinstance(item, str | None) else json.dumps(item)) for key, item in entries.items())
+    # Thousands of streams and consumers have the same entries of the server.
+    return {sys.intern(key): sys.intern(text) if key.startswith("_nats.") else text for key, text in texts}
 
 
 def _decode_scalar(kind: type, go_type: str, value: Any, path: str) -> Any:
@@ -212,7 +215,7 @@ def _decode_choice(values: list[str], rules: Choice, value: Any, path: str) -> s
     if isinstance(value, str):
         text = value.lower() if rules.ignore_case else value
         if text in values or text in rules.aliases:
-            return rules.aliases.get(text, text)
+            return sys.intern(rules.aliases.get(text, text))
     raise ValueError(rules.error or f"can not unmarshal {quote(json.dumps(value))}")
 
 
