@@ -20,6 +20,7 @@ from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
 from services.shared.engine.operations import AwaitUsage, SetRemoteUsage, StreamUsage
+from services.shared.process.ticks import find_next_tick
 from services.shared.wire.untrusted_json import decode_json
 
 REPORT_INTERVAL_S: Final = 0.02
@@ -92,7 +93,7 @@ class UsageExchange:
 
     async def _repeat(self) -> None:
         while True:
-            with trio.move_on_after(HEARTBEAT_S):
+            with trio.move_on_at(find_next_tick(HEARTBEAT_S)):
                 await self._resend.wait()
             is_asked, self._resend = self._resend.is_set(), trio.Event()
             if is_asked and self._seq:
