@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -100,6 +101,7 @@ class JetStreamNode:
         self._api = api
         self._role_exit = role_exit
         self._expected_nodes = expected_nodes
+        self._opening: Counter[str] = Counter()
         self._coordinator = RpcCoordinator(core.rpc, core.nodes, core.info_builder, core.publisher.advise)
         self._leader_tasks = MetaLeaderTasks(
             api.assigner,
@@ -249,9 +251,13 @@ class JetStreamNode:
                         file.save(file.vote)
                     except OSError as error:
                         core.resources.log.warn(f"JetStream will verify its streams again at the next start: {error}")
-        await core.reconciler.wait_unreplicated_streams()
+        await core.reconciler.wait_unreplicated_streams(self._opening)
         self._log_store()
         self._check_format(nursery)
+
+    def list_opening_accounts(self) -> tuple[str, ...]:
+        """Return the accounts whose streams `open_streams` waits for. There are none before it knows them."""
+        return tuple(+self._opening)
 
     def _log_store(self) -> None:
         resources, machine = self._core.resources, self._core.meta.machine

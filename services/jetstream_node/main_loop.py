@@ -60,6 +60,8 @@ EVENTS_MAX: Final = 64
 """Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
 RECOVERY_TIMEOUT_S: Final = 2.0
 """Time that a clustered node waits for its streams to recover before it continues startup."""
+PROGRESS_INTERVAL_S: Final = 0.1
+"""How often a single node that is starting tells its routers which accounts it serves."""
 JOIN_TIMEOUT_S: Final = 5.0
 """How long the role waits for routes to the other nodes before it reports that it is ready."""
 LAST_OUTPUT_TIMEOUT_S: Final = 1.0
@@ -199,7 +201,7 @@ class JetStreamService:
         nursery.start_soon(self._start_replicas, nursery, served)
         await self._router.info_received.wait()
         if core.settings.standalone:
-            await served.wait()
+            await self._serve_open_accounts(served)
         # In a cluster, peers leave requests to this node as soon as it is back online.
         self._subscriptions.enable()
         with trio.move_on_after(RECOVERY_TIMEOUT_S):
@@ -215,6 +217,18 @@ class JetStreamService:
         await core.interest.flush(next(iter(core.registry.accounts)))
         if self._channel is not None:
             self._channel.send(Ready())
+
+    async def _serve_open_accounts(self, served: trio.Event) -> None:
+        """Wait until all streams are served. If that takes long, let the routers admit the accounts whose own ones are."""
+        reported: tuple[str, ...] = ()
+        while True:
+            with trio.move_on_after(PROGRESS_INTERVAL_S):
+                return await served.wait()
+            if (opening := self._node.list_opening_accounts()) not in ((), reported) and self._channel is not None:
+                self._subscriptions.enable(except_accounts=opening)
+                await self._core.interest.flush(next(iter(self._core.registry.accounts)))
+                self._channel.send(StreamsReady(opening_accounts=opening))
+                reported = opening
 
     async def _start_replicas(self, nursery: trio.Nursery, served: trio.Event) -> None:
         await self._node.catch_up()

@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.engine.events import Delivery
 
-JETSTREAM_STARTUP_TIMEOUT_S = 10.0
-"""Maximum wait for streams to open before accepting clients. Large streams may take longer."""
 
 LISTENERS = {
     NATS_LISTENER: ListenerKind.CLIENT,
@@ -80,7 +78,6 @@ class Router:
         self._channel = channel
         self._core = core
         self._nursery = nursery
-        self._streams_ready = trio.Event()
         self._mqtt: MqttService | None = None
         self._shared_accounts: SharedAccounts | None = None
         engine, handler, log = core.engine, core.connect_handler, core.log
@@ -235,7 +232,7 @@ class Router:
         service.connect_handler.on_connected = self._system.on_leafnode_connected
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:
-        """Start accepting clients once the staples are here, each configured route was tried and streams are open."""
+        """Start accepting clients once the staples are here, each configured route was tried and some streams are open."""
         plan = self._plan
         try:
             await self._ocsp.wait_for_staples()
@@ -246,8 +243,7 @@ class Router:
         await self._system.wait_for_counts()
         is_first_start = self._channel is not None and plan.incarnation == 0
         if waits_for_jetstream(plan.options) and is_first_start and not plan.is_separate:
-            with trio.move_on_after(JETSTREAM_STARTUP_TIMEOUT_S):
-                await self._streams_ready.wait()
+            await self._core.logins.opening.wait_for_report()
         if enabled_cluster(plan.options) is not None:
             try:
                 self._listeners.listen()
@@ -284,7 +280,7 @@ class Router:
             case ReloadRejections():
                 self._system.rejections = command
             case StreamsReady():
-                self._streams_ready.set()
+                self._core.logins.opening.on_report(self._config.options.accounts, command.opening_accounts)
             case AccountLookupDone():
                 self._on_lookup_done(command.account)
             case LookupAccount():

@@ -308,6 +308,8 @@ class SupervisorLoop:
                 self._log.write("WRN", f"Role {process.spec.name} dropped {record.count} log lines")
             case Ready():
                 self._on_ready(process, record)
+            case StreamsReady():
+                self._send_to_routers(record)
             case Failed() if self._serves_without(process):
                 self._log.write("ERR", record.text)
             case Failed():
@@ -344,6 +346,11 @@ class SupervisorLoop:
             if (RESOLVER in process.spec.needs) == isinstance(record, LookupAccount):
                 process.send(record)
 
+    def _send_to_routers(self, record: StreamsReady) -> None:
+        for process in self._running.values():
+            if process.spec.number:
+                process.send(record)
+
     def _on_ready(self, process: RoleProcess, record: Ready) -> None:
         name = process.spec.name
         process.ready_since_ns = time.monotonic_ns()
@@ -355,9 +362,7 @@ class SupervisorLoop:
         if process.incarnation > 0:
             self._log.write("INF", f"Role {name} is ready again (pid {process.pid})")
         if JETSTREAM in process.spec.needs:
-            for other in self._running.values():
-                if other.spec.number:
-                    other.send(StreamsReady())
+            self._send_to_routers(StreamsReady())
         if self._ready_logged or self._phase is not Phase.SERVING or not self._essential_roles_ready():
             return
         self._ready_logged = True

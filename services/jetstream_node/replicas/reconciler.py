@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
+from itertools import groupby
+from operator import attrgetter
 from typing import Final, Protocol, assert_never
 
 import trio
@@ -120,9 +122,15 @@ class Reconciler:
                     self._unverified.add(group)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self._schedule_all([*self._machine.by_group, *self._replicas])
+            self._schedule_all([*(each.group for each in self._list_by_account_size()), *self._replicas])
             task_status.started()
             await trio.sleep_forever()
+
+    def _list_by_account_size(self) -> list[StreamAssignment]:
+        """Return the assignments, starting with the accounts that have the fewest."""
+        assignments = self._machine.by_group.values()
+        counts = Counter(assignment.account for assignment in assignments)
+        return sorted(assignments, key=lambda assignment: (counts[assignment.account], assignment.account))
 
     def on_assignment_change(self, change: AssignmentChange) -> None:
         """Reconcile a stream that was created, updated or deleted."""
@@ -233,12 +241,24 @@ class Reconciler:
         should_serve = replica.is_leader and not assignment.restorer and not self._is_disabled(assignment.group)
         return "it is not served yet" if should_serve and not replica.is_serving else ""
 
-    async def wait_unreplicated_streams(self) -> None:
-        """Wait until each stream hosted only on this node is serving or has failed to open."""
-        for assignment in list(self._machine.by_group.values()):
-            if assignment.hosts == (self._leaders.local_id,) and not assignment.restorer:
+    async def wait_unreplicated_streams(self, opening: Counter[str]) -> None:
+        """Wait until each stream hosted only on this node is serving or has failed to open.
+
+        `opening` counts those that remain, by account.
+        """
+        local = (self._leaders.local_id,)
+        awaited = [each for each in self._list_by_account_size() if each.hosts == local and not each.restorer]
+        opening.update(assignment.account for assignment in awaited)
+
+        async def wait_for_account(assignments: Iterable[StreamAssignment]) -> None:
+            for assignment in assignments:
                 with suppress(ApiError):
                     await self.wait_serving(assignment.group, timeout_s=math.inf)
+                opening[assignment.account] -= 1
+
+        async with trio.open_nursery() as nursery:
+            for _, assignments in groupby(awaited, key=attrgetter("account")):
+                nursery.start_soon(wait_for_account, list(assignments))
 
     async def wait_reconciled(self, group: int, *, timeout_s: float) -> None:
         """Wait until a stream has no pending steps."""

@@ -1,4 +1,4 @@
-"""Runs the slow steps of logins in the background: account lookup, bcrypt and auth callout."""
+"""Runs the slow steps of logins in the background: account lookup, bcrypt, auth callout and the opening of streams."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from services.router.auth.result import (
     Authorized,
     AuthResult,
     AwaitAccount,
+    AwaitStreams,
     CheckPassword,
     Delegate,
     PendingAuth,
@@ -121,7 +122,7 @@ class LoginWaits:
                 await self._wait(cid, result, facts)
                 if scope.cancel_called:  # The connection closed just as the wait ended.
                     return
-                result = facts.apply_to(self._logins.decide(login))
+                result = self._logins.require_streams(facts.apply_to(self._logins.decide(login)))
             del self._scopes[cid]
             self._logins.finish(login, result)
             # Let the logins that one update released finish first, so that the first call covers them all.
@@ -142,6 +143,8 @@ class LoginWaits:
             case AwaitAccount():
                 await self._lookup.wait_for(pending.account)
                 facts.looked_up_accounts.add(pending.account)
+            case AwaitStreams():
+                await self._logins.opening.wait_for(pending.account)
             case CheckPassword():
                 matches = await password_checks().matches(
                     stored=pending.hash, provided=pending.password, on_late=partial(self._drop_if_gone, cid)

@@ -1,8 +1,8 @@
 """The one path from CONNECT to an admitted or rejected connection, for clients, MQTT clients and leafnodes.
 
-A login may have to wait for bcrypt, the resolver or an auth callout service. A wait only establishes a fact, such as
-"this password matches that hash". The decision is made again after every wait, from the configuration of that moment,
-and is applied without another wait.
+A login may have to wait for bcrypt, the resolver, an auth callout service or its account's streams. A wait only
+establishes a fact, such as "this password matches that hash". The decision is made again after every wait, from the
+configuration of that moment, and is applied without another wait.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from msgspec.structs import replace
 from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect, reject_over_limit
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory
+from services.router.auth.opening_accounts import OpeningAccounts
 from services.router.auth.result import (
     REDACTED,
     Authorized,
     AuthResult,
     AwaitAccount,
+    AwaitStreams,
     CheckPassword,
     Delegate,
     PendingAuth,
@@ -118,7 +120,17 @@ class Logins:
     `waits` is set once the event loop runs. `expiries` is set in operator mode and with auth callout.
     """
 
-    __slots__ = ("_engine", "_log", "expiries", "has_usage_limits", "is_unconfirmed", "user_counts", "waits", "wall_ns")
+    __slots__ = (
+        "_engine",
+        "_log",
+        "expiries",
+        "has_usage_limits",
+        "is_unconfirmed",
+        "opening",
+        "user_counts",
+        "waits",
+        "wall_ns",
+    )
 
     def __init__(
         self, engine: ForwardingEngine, log: Logger, *, wall_ns: Callable[[], int], user_counts: UserCounts
@@ -133,10 +145,11 @@ class Logins:
         self.is_unconfirmed: Callable[[str], bool] = lambda account: False
         """Whether logins to a loaded account still have to wait for other servers."""
         self.expiries: ExpiryQueue | None = None
+        self.opening = OpeningAccounts()
 
     def start(self, login: Login) -> None:
         """Complete a login now, or in the background if it has to wait."""
-        result = self.decide(login)
+        result = self.require_streams(self.decide(login))
         if isinstance(result, PendingAuth):
             assert self.waits is not None, "a login has to wait before the event loop runs"
             self.waits.start(login, result)
@@ -153,6 +166,12 @@ class Logins:
         result = authenticate(connect_options=login.connect_options, context=context, directory=directory)
         if isinstance(result, Authorized) and self.is_unconfirmed(result.account.name):
             return AwaitAccount(account=result.account.name, on_failure=result)
+        return result
+
+    def require_streams(self, result: AuthResult) -> AuthResult:
+        """Make a successful login wait while the streams of its account are opening."""
+        if isinstance(result, Authorized) and self.opening.must_wait(result.account.name):
+            return AwaitStreams(account=result.account.name)
         return result
 
     def finish(self, login: Login, result: Authorized | Rejected) -> None:

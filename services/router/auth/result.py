@@ -172,7 +172,13 @@ class AwaitAccount(Struct, frozen=True, kw_only=True):
     on_failure: Rejected | Authorized
 
 
-PendingAuth: TypeAlias = CheckPassword | AwaitAccount | Delegate
+class AwaitStreams(Struct, frozen=True, kw_only=True):
+    """The node is starting, and has not opened the streams that the user's account needs."""
+
+    account: str
+
+
+PendingAuth: TypeAlias = CheckPassword | AwaitAccount | AwaitStreams | Delegate
 """Results that require an asynchronous step."""
 
 AuthResult: TypeAlias = Authorized | Rejected | PendingAuth

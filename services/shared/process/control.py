@@ -91,7 +91,9 @@ class ReloadOutcome(Struct, frozen=True, kw_only=True):
 
 
 class StreamsReady(Struct, frozen=True, kw_only=True):
-    """Supervisor to router: the jetstream_node is ready."""
+    """jetstream_node to router, through the supervisor: the streams are open, except for those of these accounts."""
+
+    opening_accounts: tuple[str, ...] = ()
 
 
 class ReloadRejections(Struct, frozen=True, kw_only=True):
@@ -195,6 +197,7 @@ ToRole = (
 )
 ToSupervisor = (
     Ready
+    | StreamsReady
     | LogLine
     | LinesDropped
     | RequestReload

@@ -37,6 +37,7 @@ class ApiSubscriptions:
         self._meta_group = meta_group
         self._log = log
         self._accepts_requests = False
+        self._excepted: frozenset[str] = frozenset()
         self._intent = Intent.OWN
         self._is_shared = False
         self._is_separate = meta_group.is_separate_from_hub
@@ -47,9 +48,9 @@ class ApiSubscriptions:
         self._intent = read_intent(options, standalone=standalone)
         self.update()
 
-    def enable(self) -> None:
+    def enable(self, *, except_accounts: Collection[str] = ()) -> None:
         """Start accepting requests."""
-        self._accepts_requests = True
+        self._accepts_requests, self._excepted = True, frozenset(except_accounts)
         self.update()
 
     def on_announcement(self) -> None:
@@ -83,7 +84,11 @@ class ApiSubscriptions:
         if not self._accepts_requests:
             return
         before, stance = self._router.stance, self._decide()
-        with_api = [number for number, account in self._accounts.items() if account.has_own_api]
+        with_api = [
+            number
+            for number, account in self._accounts.items()
+            if account.has_own_api and account.name not in self._excepted
+        ]
         self._listen(with_api if stance in (Stance.OWN, Stance.SPLIT) else ())
         self._nodes.update_local(has_own_jetstream=stance is Stance.OWN)
         if stance is not before:
