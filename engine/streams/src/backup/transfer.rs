@@ -51,7 +51,7 @@ struct SavedConsumer<'a> {
     state: ConsumerState,
 }
 
-/// Splits a consumer of a backup, so that neither one log entry nor one step has all of its pending messages (ADR-0062).
+/// Splits a consumer of a backup, so that neither one log entry nor one step has all of its pending messages.
 /// Takes its JSON. Returns that of its configuration, and then of each part of its position.
 pub fn split_consumer(json: &[u8]) -> serde_json::Result<Vec<Vec<u8>>> {
     let SavedConsumer { config, state } = serde_json::from_slice(json)?;

@@ -1,4 +1,4 @@
-//! Finds in steps the messages that a record of ordered deliveries passes over, if they may be many (ADR-0062).
+//! Finds in steps the messages that a record of ordered deliveries passes over, if they may be many.
 
 use super::passed_over::PassedOver;
 use super::{Consumer, DeliveryRun};

@@ -1,4 +1,4 @@
-//! Sets the deadlines of all pending messages, and finds those that have passed. Both happen in steps (ADR-0062).
+//! Sets the deadlines of all pending messages, and finds those that have passed. Both happen in steps.
 
 use super::pending::{PendingEntry, PARKED};
 use super::progress::TAKEOVER_GRACE_NS;

@@ -1,4 +1,4 @@
-//! Keeps committed entries in the log while their stream is not ready for them (ADR-0062).
+//! Keeps committed entries in the log while their stream is not ready for them.
 //!
 //! The replica goes on storing, voting and responding. A follower with many waiting entries stops reporting its progress,
 //! so the leader's flow control bounds their memory. It reports the progress when it answers a later heartbeat.

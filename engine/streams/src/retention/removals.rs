@@ -1,4 +1,4 @@
-//! Removals that can take any number of messages, and therefore run in steps (ADR-0062).
+//! Removals that can take any number of messages, and therefore run in steps.
 //!
 //! A command or a rollup only queues one. Nothing else is applied until the queue is empty, so the result is the same
 //! wherever a replica pauses.

@@ -1,4 +1,4 @@
-//! Writes a checkpoint in three steps, so that the slow one can run on another thread (ADR-0062).
+//! Writes a checkpoint in three steps, so that the slow one can run on another thread.
 //!
 //! The store encodes the checkpoint into [`CheckpointWrites`], the storage performs them, and the store takes the
 //! outcome. The store stays in use meanwhile, but has only one checkpoint in progress.

@@ -1,4 +1,4 @@
-//! Visits the subjects that a filter selects, in steps (ADR-0062).
+//! Visits the subjects that a filter selects, in steps.
 //!
 //! Each filter subject normally has a walk of its own over the ordered subjects. A walk can visit all of them, so many
 //! walks could cost the product of both numbers. Once they have cost as much as one pass over all subjects, that pass

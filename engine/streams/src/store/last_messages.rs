@@ -1,4 +1,4 @@
-//! Finds the last message of every subject that a filter selects, in steps (ADR-0062).
+//! Finds the last message of every subject that a filter selects, in steps.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

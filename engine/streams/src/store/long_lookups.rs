@@ -1,4 +1,4 @@
-//! Lookups whose work can grow with the stream (ADR-0062).
+//! Lookups whose work can grow with the stream.
 //!
 //! Each type holds the progress of one lookup. Its `advance` does one step, and must get the same arguments again until it
 //! returns the result, which further calls return too. No message may be stored or removed meanwhile.

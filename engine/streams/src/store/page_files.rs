@@ -1,4 +1,4 @@
-//! Decides which pages of a checkpoint are in which page file, so that an unchanged page is written once (ADR-0062).
+//! Decides which pages of a checkpoint are in which page file, so that an unchanged page is written once.
 //!
 //! A page is recognized by its address. A `Weak` keeps that address from being used again, and makes `Arc::make_mut`
 //! move the page to a new one before its owner changes it.

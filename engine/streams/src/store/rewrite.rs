@@ -1,4 +1,4 @@
-//! Rewrites sealed blocks in three steps, so that the slow one can run on another thread (ADR-0062).
+//! Rewrites sealed blocks in three steps, so that the slow one can run on another thread.
 //!
 //! The store describes one [compaction](super::compact), [compression](super::compression) or [erasure](super::erasure)
 //! in a [`Rewrite`], the storage performs it, and the store takes the new file into use. Meanwhile the store appends,

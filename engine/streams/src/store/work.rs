@@ -1,4 +1,4 @@
-//! Counts the work that a store does, so that a long job can stop after one step and let other streams run (ADR-0062).
+//! Counts the work that a store does, so that a long job can stop after one step and let other streams run.
 //!
 //! The unit is one look at a subject's name, which takes up to about 100 ns. The count depends on what is in
 //! memory, so it differs between replicas. It decides only where a job pauses, and never its result.

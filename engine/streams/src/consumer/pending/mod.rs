@@ -1,6 +1,6 @@
 //! Delivered messages that await an ack, ordered by stream sequence.
 //!
-//! They are kept in chunks. An operation on all messages visits the chunks, and the entries of only a few (ADR-0062).
+//! They are kept in chunks. An operation on all messages visits the chunks, and the entries of only a few.
 
 mod chunk;
 mod entry;
