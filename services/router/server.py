@@ -9,6 +9,7 @@ import trio
 
 from services.router.auth.directory import ListenerKind
 from services.router.auth.login_waits import AccountLookup, LoginWaits
+from services.router.auth.opening_accounts import OpeningAccounts
 from services.router.cluster.service import ClusterService
 from services.router.config.compiler import enabled_cluster, enabled_mqtt, waits_for_jetstream
 from services.router.connections.info_updates import broadcast_info
@@ -85,11 +86,14 @@ class Router:
         self._config = config = LiveConfig(plan, core)
         self._lookup = AccountLookup(self._request_account)
         self._callouts = CalloutRequests(plan.identity, core, config, self._lookup)
+        self._opening = OpeningAccounts()
+        core.logins.is_opening = self._opening.must_wait
         core.logins.waits = LoginWaits(
             core.logins,
             engine,
             nursery,
             lookup=self._lookup,
+            opening=self._opening,
             call_out=self._callouts.decide,
             on_done=lambda: self._system.flush(),
             log=log,
@@ -243,7 +247,7 @@ class Router:
         await self._system.wait_for_counts()
         is_first_start = self._channel is not None and plan.incarnation == 0
         if waits_for_jetstream(plan.options) and is_first_start and not plan.is_separate:
-            await self._core.logins.opening.wait_for_report()
+            await self._opening.wait_for_report()
         if enabled_cluster(plan.options) is not None:
             try:
                 self._listeners.listen()
@@ -280,7 +284,7 @@ class Router:
             case ReloadRejections():
                 self._system.rejections = command
             case StreamsReady():
-                self._core.logins.opening.on_report(self._config.options.accounts, command.opening_accounts)
+                self._opening.on_report(self._config.options.accounts, command.opening_accounts)
             case AccountLookupDone():
                 self._on_lookup_done(command.account)
             case LookupAccount():

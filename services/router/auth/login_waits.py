@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, assert_never
 import trio
 
 from services.router.auth.logins import CalloutAnswer, Facts, Login, Logins
+from services.router.auth.opening_accounts import OpeningAccounts
 from services.router.auth.result import (
     Authorized,
     AuthResult,
@@ -91,6 +92,7 @@ class LoginWaits:
         nursery: trio.Nursery,
         *,
         lookup: AccountLookup,
+        opening: OpeningAccounts,
         call_out: Callable[[Delegate], Awaitable[Authorized | Rejected]],
         on_done: Callable[[], None],
         log: Logger,
@@ -100,6 +102,7 @@ class LoginWaits:
         self._log = log
         self._nursery = nursery
         self._lookup = lookup
+        self._opening = opening
         self._call_out = call_out
         self._on_done = on_done
         self._scopes: dict[int, trio.CancelScope] = {}
@@ -144,7 +147,7 @@ class LoginWaits:
                 await self._lookup.wait_for(pending.account)
                 facts.looked_up_accounts.add(pending.account)
             case AwaitStreams():
-                await self._logins.opening.wait_for(pending.account)
+                await self._opening.wait_for(pending.account)
             case CheckPassword():
                 matches = await password_checks().matches(
                     stored=pending.hash, provided=pending.password, on_late=partial(self._drop_if_gone, cid)

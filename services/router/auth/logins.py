@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect, reject_over_limit
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory
-from services.router.auth.opening_accounts import OpeningAccounts
 from services.router.auth.result import (
     REDACTED,
     Authorized,
@@ -125,8 +124,8 @@ class Logins:
         "_log",
         "expiries",
         "has_usage_limits",
+        "is_opening",
         "is_unconfirmed",
-        "opening",
         "user_counts",
         "waits",
         "wall_ns",
@@ -145,7 +144,8 @@ class Logins:
         self.is_unconfirmed: Callable[[str], bool] = lambda account: False
         """Whether logins to a loaded account still have to wait for other servers."""
         self.expiries: ExpiryQueue | None = None
-        self.opening = OpeningAccounts()
+        self.is_opening: Callable[[str], bool] = lambda account: False
+        """Whether logins to an account have to wait for streams to open."""
 
     def start(self, login: Login) -> None:
         """Complete a login now, or in the background if it has to wait."""
@@ -170,7 +170,7 @@ class Logins:
 
     def require_streams(self, result: AuthResult) -> AuthResult:
         """Make a successful login wait while the streams of its account are opening."""
-        if isinstance(result, Authorized) and self.opening.must_wait(result.account.name):
+        if isinstance(result, Authorized) and self.is_opening(result.account.name):
             return AwaitStreams(account=result.account.name)
         return result
 

@@ -1,3 +1,5 @@
+//! Tests the order and the budget of turns, on a worker that only records them.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
