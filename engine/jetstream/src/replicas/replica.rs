@@ -19,7 +19,7 @@ const DIRECT_GET_TOKENS: usize = 5;
 /// For more gets than this, one question to the leader costs less than searching the log for each.
 const EXAMINED_GETS_MAX: usize = 16;
 /// Target entry size. Further batches start a new entry, because growing a large one would copy it.
-const ENTRY_BYTES_MAX: usize = 256 << 10;
+pub(crate) const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// An open stream and its pending log entries.
 pub(crate) struct Replica {

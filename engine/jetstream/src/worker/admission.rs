@@ -1,4 +1,4 @@
-//! Admits publishes, dead letters and sourced messages to their streams, as far as space and quotas allow.
+//! Admits publishes, dead letters and scheduled messages to their streams, as far as space and quotas allow.
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::role_link::stream_input::{self, records, Record};
@@ -8,7 +8,6 @@ use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, DueSchedules, InboundKind, Storage};
 
 use crate::replicas::quotas::Writer;
-use crate::replicas::replica::Replica;
 use crate::replication::leader_transfer;
 use crate::storage::reserve::DISK_FULL;
 use crate::worker::StreamWorker;
@@ -131,34 +130,6 @@ impl StreamWorker {
         }
     }
 
-    /// Passes deliveries to a mirror or source, as far as there is space for them.
-    pub(super) fn receive_sourced(&mut self, tag: u32, batch: &[u8]) {
-        let _step = Activity::Publish.enter_for(tag >> stream_input::KIND_BITS);
-        let group = tag >> stream_input::KIND_BITS;
-        let Some(error) = self.check_publish(group, batch.len() as u64) else {
-            return self.propose_sourced(tag, batch);
-        };
-        // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
-        let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
-        let ends: Vec<usize> = std::iter::successors(Some(0), next_record).collect();
-        let is_quota = !error.is(ErrorCode::StoreFailed);
-        let end =
-            ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
-        let (admitted, rejected) = batch.split_at(end);
-        self.propose_sourced(tag, admitted);
-        self.replicas.reject_sourced(group, rejected, &error);
-    }
-
-    /// The origin sends a whole flow control window at once. As one entry, that would hold up the other streams' entries on
-    /// the way to the followers.
-    fn propose_sourced(&mut self, tag: u32, batch: &[u8]) {
-        let group = tag >> stream_input::KIND_BITS;
-        self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
-        if self.replicas.get(group).is_some_and(Replica::is_entry_full) {
-            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
-        }
-    }
-
     /// Scheduled messages wait while their stream would reject a publish.
     pub(super) fn propose_schedules(&mut self, group: u32, due: DueSchedules) {
         let rejection = self.check_publish(group, due.records.len() as u64);
@@ -171,7 +142,7 @@ impl StreamWorker {
         });
     }
 
-    fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
+    pub(super) fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
         self.check_write(group, bytes, Writer::Publisher)
     }
 

@@ -20,6 +20,7 @@ mod notes;
 mod opening;
 mod requests;
 mod snapshots;
+mod sourced;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,7 @@ use crate::storage::wal_files::{WalDir, WAL_DIRECTORY};
 use crate::worker::conversion::Conversions;
 use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
+use crate::worker::sourced::SourcedInput;
 use natsfleet_driver::sys::lock;
 use natsfleet_driver::StreamExchange;
 
@@ -84,6 +86,7 @@ pub(crate) struct StreamWorker {
     replicas: Replicas,
     index_cache: IndexCache,
     proposer: Proposer,
+    sourced: SourcedInput,
     direct_gets: DirectGets,
     api_reads: ApiReads,
     lifecycle: Lifecycle,
@@ -172,6 +175,7 @@ impl StreamWorker {
             index_cache: dirs.index_cache(),
             replicas: Replicas::new(node.workers.get(), clock, node_clock.now(), Arc::clone(&events)),
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
+            sourced: SourcedInput::default(),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
@@ -347,7 +351,7 @@ impl StreamWorker {
                         }
                     }
                 }
-                Some(InboundKind::Sourced) => self.receive_sourced(tag, batch),
+                Some(InboundKind::Sourced) => self.receive_sourced(group, batch),
                 Some(kind) => self.replicas.handle_inbound(kind, tag, batch),
                 None => {}
             }

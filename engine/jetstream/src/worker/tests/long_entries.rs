@@ -231,9 +231,9 @@ fn step_down_waits_for_the_response_to_a_purge_of_several_seconds() {
 }
 
 #[test]
-fn burst_from_an_origin_is_proposed_in_entries_of_ordinary_size() {
-    const COUNT: u64 = 400;
-    let (mut cluster, _) = Cluster::with(1, r#"{"name":"S","mirror":{"name":"O"}}"#);
+fn burst_from_an_origin_is_proposed_in_entries_of_ordinary_size_and_few_at_a_time() {
+    const COUNT: u64 = 1200;
+    let (mut cluster, _) = Cluster::with(3, r#"{"name":"S","mirror":{"name":"O"}}"#);
     let leader = cluster.leader(GROUP);
     let query = serde_json::from_str(r#"{"sources":{}}"#).unwrap();
     cluster.worker(leader).execute(Request::Query { group: GROUP, query, id: 7 });
@@ -252,7 +252,10 @@ fn burst_from_an_origin_is_proposed_in_entries_of_ordinary_size() {
             .push(&mut bytes);
         cluster.member(leader).exchange.push_incoming(bytes, 0);
     }
-    cluster.wait_for("the messages", |cluster| cluster.messages(leader) == COUNT);
+    cluster.wait_for("the messages", |cluster| {
+        assert!(cluster.worker(leader).raft.unapplied(GROUP).count() < 20);
+        cluster.messages(leader) == COUNT
+    });
     let entries = applied(&mut cluster) - before;
-    assert!((14..20).contains(&entries), "4 MB took {entries} entries");
+    assert!((42..60).contains(&entries), "12 MB took {entries} entries");
 }
