@@ -86,7 +86,7 @@ class Router:
         self._config = config = LiveConfig(plan, core)
         self._lookup = AccountLookup(self._request_account)
         self._callouts = CalloutRequests(plan.identity, core, config, self._lookup)
-        self._opening = OpeningAccounts()
+        self._opening = OpeningAccounts(lambda: config.options)
         core.logins.is_opening = self._opening.must_wait
         core.logins.waits = LoginWaits(
             core.logins,
@@ -284,7 +284,7 @@ class Router:
             case ReloadRejections():
                 self._system.rejections = command
             case StreamsReady():
-                self._opening.on_report(self._config.options.accounts, command.opening_accounts)
+                self._opening.on_report(command.opening_accounts)
             case AccountLookupDone():
                 self._on_lookup_done(command.account)
             case LookupAccount():

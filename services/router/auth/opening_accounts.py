@@ -3,28 +3,39 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 import trio
 
-from services.shared.config.options.accounts import AccountOptions
+from services.shared.accounts.registry import account_names, system_account
+from services.shared.config.options.node import Options
 
 TIMEOUT_S: Final = 10.0
 """The longest wait for streams to open. Large streams may take longer."""
 
 
-def list_waiting_accounts(accounts: Collection[AccountOptions], opening: Collection[str]) -> frozenset[str]:
-    """Return the accounts whose messages may be meant for a stream that is not open. They would be lost."""
-    senders = (account.name for account in accounts if account.stream_exports or account.service_imports)
-    return frozenset((*opening, *senders)) if opening else frozenset()
+def list_waiting_accounts(options: Options, opening: Collection[str]) -> frozenset[str]:
+    """Return the accounts whose clients could cause a message for a stream that is not open. It would be lost."""
+    sources = {
+        each.account for account in options.accounts if account.name in opening for each in account.stream_imports
+    }
+    if system_account(options) in sources:
+        # Every login causes a system event.
+        return frozenset(account_names(options))
+    senders = (account.name for account in options.accounts if account.stream_exports or account.service_imports)
+    return frozenset((*opening, *senders))
 
 
 class OpeningAccounts:
     """Follows the reports of the JetStream role from `wait_for_report` on, for at most `TIMEOUT_S`."""
 
-    def __init__(self) -> None:
+    def __init__(self, get_options: Callable[[], Options]) -> None:
+        self._get_options = get_options
+        self._opening: frozenset[str] = frozenset()
         self._waiting: frozenset[str] = frozenset()
+        self._options: Options | None = None
+        """What `_waiting` was computed from. A login can load an account."""
         self._deadline = -math.inf
         self._reported = trio.Event()
         self._changed = trio.Event()
@@ -35,18 +46,22 @@ class OpeningAccounts:
         with trio.move_on_at(self._deadline):
             await self._reported.wait()
 
-    def on_report(self, accounts: Collection[AccountOptions], opening: Collection[str]) -> None:
+    def on_report(self, opening: Collection[str]) -> None:
         """Note which accounts have streams that are not open yet. A later start of the JetStream role delays no login."""
-        if self._waiting or not self._reported.is_set():
-            self._waiting = list_waiting_accounts(accounts, opening)
+        if self._opening or not self._reported.is_set():
+            self._opening, self._options = frozenset(opening), None
         self._reported.set()
         self._changed.set()
         self._changed = trio.Event()
 
     def must_wait(self, account: str) -> bool:
-        return account in self._waiting and trio.current_time() < self._deadline
+        if not self._opening or trio.current_time() >= self._deadline:
+            return False
+        if (options := self._get_options()) is not self._options:
+            self._waiting, self._options = list_waiting_accounts(options, self._opening), options
+        return account in self._waiting
 
     async def wait_for(self, account: str) -> None:
         with trio.move_on_at(self._deadline):
-            while account in self._waiting:
+            while self.must_wait(account):
                 await self._changed.wait()
