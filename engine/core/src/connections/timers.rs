@@ -164,6 +164,10 @@ impl Connections {
         let ping_max = conn.ping_max(&self.settings);
         let interval = conn.admission.ping_interval_ns;
         conn.ping_due_ns = now_ns + interval;
+        // A client whose login waits expects PONG as the next line, and its own PONG would not be read.
+        if conn.paused && !(conn.kind.is_server() && conn.is_authenticated()) {
+            return None;
+        }
         let active = conn.last_in_ns != conn.opened_ns && now_ns.saturating_sub(conn.last_in_ns) < interval;
         let rtt_known = conn.rtt_at_ns != 0 && now_ns.saturating_sub(conn.rtt_at_ns) < RTT_AGE_MAX_NS;
         // A server is pinged even when it is active: while it sends a backlog, it may hear nothing else from this one.
