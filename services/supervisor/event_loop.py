@@ -309,7 +309,7 @@ class SupervisorLoop:
             case Ready():
                 self._on_ready(process, record)
             case StreamsReady():
-                self._send_to_routers(record)
+                self._report_streams(record)
             case Failed() if self._serves_without(process):
                 self._log.write("ERR", record.text)
             case Failed():
@@ -346,7 +346,8 @@ class SupervisorLoop:
             if (RESOLVER in process.spec.needs) == isinstance(record, LookupAccount):
                 process.send(record)
 
-    def _send_to_routers(self, record: StreamsReady) -> None:
+    def _report_streams(self, record: StreamsReady) -> None:
+        self._reloads.on_streams_report(are_open=not record.opening_accounts)
         for process in self._running.values():
             if process.spec.number:
                 process.send(record)
@@ -362,7 +363,7 @@ class SupervisorLoop:
         if process.incarnation > 0:
             self._log.write("INF", f"Role {name} is ready again (pid {process.pid})")
         if JETSTREAM in process.spec.needs:
-            self._send_to_routers(StreamsReady())
+            self._report_streams(StreamsReady())
         if self._ready_logged or self._phase is not Phase.SERVING or not self._essential_roles_ready():
             return
         self._ready_logged = True

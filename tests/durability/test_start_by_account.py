@@ -16,6 +16,8 @@ from tests.kit.servers import Server, ServerKind, running_server
 MESSAGES = 10
 """They fill several blocks. Another thread opens such a stream, and reads an index for that."""
 CONFIG = """
+ping_interval: "100ms"
+ping_max: 100
 jetstream {{ store_dir: "{store}" }}
 accounts {{
   large {{ jetstream: enabled, users: [{{ user: large, password: large }}]
@@ -70,10 +72,14 @@ async def test_small_account_is_served_while_the_clients_of_a_large_one_wait(tmp
             await sender.send(b"PUB LARGE.sent 0\r\n\r\n")
             async with aclosing(await log_in(server, port, "small")) as client:
                 assert (await (await JetStreamClient(client).open()).publish("SMALL.new"))["seq"] == 1
-            assert not server.is_ready
+            server.signal(signal.SIGHUP)
+            await eventually(lambda: "The reload waits" in server.log_text())
+            assert await large.receive_raw(within_s=0.3) == b"", "a waiting client gets no PING"
+            assert not server.is_ready and "Reloaded server" not in server.log_text()
         async with aclosing(large), aclosing(sender):
             await sender.ping_pong()
             await (await JetStreamClient(large).open()).wait_for_messages("LARGE", MESSAGES + 2)
+        await eventually(lambda: "Reloaded server" in server.log_text())
     finally:
         if server is not None:
             await trio.to_thread.run_sync(server.stop)

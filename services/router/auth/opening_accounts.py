@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection
-from typing import Final
 
 import trio
 
 from services.shared.accounts.registry import account_names, system_account
 from services.shared.config.options.node import Options
-
-TIMEOUT_S: Final = 10.0
-"""The longest wait for streams to open. Large streams may take longer."""
+from services.shared.process.control import OPENING_TIMEOUT_S
 
 
 def list_waiting_accounts(options: Options, opening: Collection[str]) -> frozenset[str]:
@@ -28,7 +25,7 @@ def list_waiting_accounts(options: Options, opening: Collection[str]) -> frozens
 
 
 class OpeningAccounts:
-    """Follows the reports of the JetStream role from `wait_for_report` on, for at most `TIMEOUT_S`."""
+    """Follows the reports of the JetStream role from `wait_for_report` on, for at most `OPENING_TIMEOUT_S`."""
 
     def __init__(self, get_options: Callable[[], Options]) -> None:
         self._get_options = get_options
@@ -42,7 +39,7 @@ class OpeningAccounts:
 
     async def wait_for_report(self) -> None:
         """Wait until some accounts are served, so that the listeners can open."""
-        self._deadline = trio.current_time() + TIMEOUT_S
+        self._deadline = trio.current_time() + OPENING_TIMEOUT_S
         with trio.move_on_at(self._deadline):
             await self._reported.wait()
 

@@ -35,6 +35,8 @@ FINISH_TIMEOUT_S: Final = 1.0
 READ_BYTES: Final = 256 * 1024
 """More than a Unix socket buffers by default, so that a busy role takes all that waits each time it gets to read."""
 LENGTH_BYTES: Final = 4
+OPENING_TIMEOUT_S: Final = 10
+"""The longest time for which a starting node lets clients wait for its streams. Large streams may take longer to open."""
 
 
 class Start(Struct, frozen=True, kw_only=True):

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
-from services.shared.process.control import ApplyJwts, ChangeAccounts, Reload, ReloadRejections
+from services.shared.process.control import OPENING_TIMEOUT_S, ApplyJwts, ChangeAccounts, Reload, ReloadRejections
 from services.shared.telemetry.boundary import append_to_report_file, describe_error
 from services.shared.telemetry.log import Level
 from services.supervisor.lifecycle.role_process import RoleProcess
@@ -83,6 +83,8 @@ class ReloadCoordinator:
         self._certificates: CertificateWatch | None = None
         self._watch_due_ns: int | None = None
         self._rejections = ReloadRejections()
+        self._postponed: list[Requester | None] = []
+        self._postponed_until_ns: int | None = None
 
     @property
     def options(self) -> Options:
@@ -91,10 +93,21 @@ class ReloadCoordinator:
 
     def reload(self, requester: Requester | None = None) -> None:
         """Reread the configuration. The outcome is logged and sent to `requester`."""
+        if self._monotonic_ns() < (self._postponed_until_ns or 0):
+            self._log.write("INF", "The reload waits until the streams are open")
+            self._postponed.append(requester)
+            return
         with self._boundary("a reload", on_failure=partial(self._reject_reload, requester)):
             reloaded = self.reloader.reload(wall_ns=self._wall_ns())
             self._report(replace(self._rejections, reload_error=""))
             self._broadcast(reloaded, requester)
+
+    def on_streams_report(self, *, are_open: bool) -> None:
+        """Postpone reloads while the first start serves only some accounts. A new import could lead to a closed stream."""
+        if are_open:
+            self._postponed_until_ns = 0
+        elif self._postponed_until_ns is None:
+            self._postponed_until_ns = self._monotonic_ns() + OPENING_TIMEOUT_S * 1_000_000_000
 
     def update_accounts(self, request: ApplyJwts, requester: Requester) -> None:
         """Apply account JWTs from the resolver."""
@@ -121,12 +134,14 @@ class ReloadCoordinator:
     def next_deadline_ns(self) -> int | None:
         if self._pending is not None:
             return self._pending.deadline_ns
-        return self._watch_due_ns
+        return self._postponed_until_ns if self._postponed else self._watch_due_ns
 
     def poll(self, now_ns: int) -> None:
         """Complete the pending reload if every role has applied it or its deadline has passed. Watch the certificates."""
         if self._pending is not None and self._pending.is_complete(now_ns=now_ns):
             self._complete(self._pending)
+        while self._postponed and now_ns >= (self._postponed_until_ns or 0):
+            self.reload(self._postponed.pop(0))
         if not self.options.fleet.reload_certificates:
             self._certificates = self._watch_due_ns = None
             self._report(replace(self._rejections, certificate_error=""))

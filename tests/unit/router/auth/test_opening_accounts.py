@@ -3,7 +3,8 @@
 import pytest
 import trio
 
-from services.router.auth.opening_accounts import TIMEOUT_S, OpeningAccounts, list_waiting_accounts
+from services.router.auth.opening_accounts import OpeningAccounts, list_waiting_accounts
+from services.shared.process.control import OPENING_TIMEOUT_S
 from tests.kit.config_files import options
 
 OPTIONS = options("""
@@ -32,7 +33,7 @@ async def test_login_waits_no_longer_than_the_timeout(autojump_clock):
     await accounts.wait_for_report()
     assert accounts.must_wait("orders") and not accounts.must_wait("other")
     await accounts.wait_for("orders")
-    assert trio.current_time() == TIMEOUT_S and not accounts.must_wait("orders")
+    assert trio.current_time() == OPENING_TIMEOUT_S and not accounts.must_wait("orders")
 
 
 async def test_later_start_of_the_jetstream_role_delays_no_login(autojump_clock):
