@@ -34,9 +34,21 @@ struct Lent<'a, W> {
 impl<W> Drop for Lent<'_, W> {
     fn drop(&mut self) {
         if self.loan.0.swap(null_mut(), Ordering::AcqRel) != self.worker {
-            // A step has panicked, which ends the process anyway, or another thread has borrowed the worker.
+            // Another thread has borrowed the worker, and would go on using it.
             std::process::abort();
         }
+    }
+}
+
+/// Returns the worker to its loan, also during a panic.
+struct Borrowed<'a, W> {
+    loan: &'a Loan<W>,
+    worker: *mut W,
+}
+
+impl<W> Drop for Borrowed<'_, W> {
+    fn drop(&mut self) {
+        self.loan.0.store(self.worker, Ordering::Release);
     }
 }
 
@@ -73,11 +85,10 @@ impl<W: Host> Job<W> {
     pub(crate) fn with<T>(&self, action: impl FnOnce(&mut W) -> T) -> T {
         let worker = self.loan.0.swap(null_mut(), Ordering::AcqRel);
         assert!(!worker.is_null(), "a job may borrow the worker only once at a time, and only during its step");
+        let borrowed = Borrowed { loan: &self.loan, worker };
         // SAFETY: `Loan::poll` made the pointer from a mutable reference, and does not return before the pointer is back.
         // Until then the loan is empty, so this reference is the only one.
-        let result = action(unsafe { &mut *worker });
-        self.loan.0.store(worker, Ordering::Release);
-        result
+        action(unsafe { &mut *borrowed.worker })
     }
 
     pub(crate) async fn sleep(&self, duration_ns: u64) {

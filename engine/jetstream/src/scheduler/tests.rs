@@ -97,3 +97,11 @@ fn job_starts_at_once_and_can_start_run_and_cancel_others() {
     });
     assert_eq!((worker.steps, worker.scheduler.jobs.len()), (vec!["first", "second", "third"], 0));
 }
+
+/// The cluster simulator cuts a node's power by unwinding its thread.
+#[test]
+fn step_can_unwind() {
+    let mut worker = Worker::new();
+    worker.scheduler.spawn_after(Owner::NODE, Wait::YIELD, |_| std::panic::resume_unwind(Box::new(())));
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.iterate())).is_err());
+}
