@@ -27,7 +27,6 @@ PASSIVE_MODULES = ("services.shared.config", "services.router.monitoring", "serv
 """Modules that only validate or display options."""
 
 USED_DURING_LOAD = {
-    "AccountOptions.stream_exports": "authorizes imports",
     "AccountOptions.service_exports": "authorizes imports; the router looks them up through `AccountExports`",
     "AccountOptions.nkey": "only validated; JWT accounts cannot be declared in the file",
     "StreamExport.subject": "as above",
