@@ -131,6 +131,13 @@ impl MetaGroup {
         }
     }
 
+    /// Call when this node follows a leader. If it has stopped while joining, that leader may have reached it before `join`.
+    pub(crate) fn on_following(&self, raft: &mut Raft) {
+        if !self.awaits_state && !raft.is_started(META) {
+            self.start(raft, self.stored.0);
+        }
+    }
+
     /// Proposes an entry. It is reported as an event once committed.
     pub(crate) fn propose(&mut self, raft: &mut Raft, data: Vec<u8>, request_id: u64) {
         match raft.propose(META, data, self.clock.elapsed_ns()) {

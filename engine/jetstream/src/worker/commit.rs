@@ -230,6 +230,9 @@ impl StreamWorker {
                 let request_ids = self.meta.take_pending_requests();
                 self.events.fail_requests(request_ids);
             }
+            if let Role::Follower(Some(_)) = role {
+                self.meta.on_following(&mut self.raft);
+            }
         } else if let Some(replica) = self.replicas.get(group) {
             if is_leader && self.node_clock.observe_stored(replica.stream().time_ns()) {
                 self.decide_time();

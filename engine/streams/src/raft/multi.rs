@@ -182,6 +182,11 @@ impl<F: WalFiles> MultiRaft<F> {
         });
     }
 
+    /// Returns whether a group delivers its committed entries.
+    pub fn is_started(&self, group: GroupId) -> bool {
+        self.replicas.get(&group).is_some_and(|replica| replica.started)
+    }
+
     /// Undoes `start` for a stream that cannot apply the entry after `applied`. The replica still stores entries and
     /// votes, but it neither leads nor serves reads.
     pub fn stop(&mut self, group: GroupId, applied: u64, now_ns: u64) {
