@@ -2,7 +2,8 @@
 
 use natsfleet_core::subjects::mapping::Transform;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+
+use super::json_text::{JsonText, StreamMetadata};
 
 /// Retention policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -80,9 +81,9 @@ pub struct StreamConfig {
     pub num_replicas: i64,
     pub no_ack: bool,
     pub duplicate_window: i64,
-    pub placement: Value,
-    pub mirror: Value,
-    pub sources: Value,
+    pub placement: JsonText,
+    pub mirror: JsonText,
+    pub sources: JsonText,
     pub compression: String,
     pub first_seq: u64,
     pub subject_transform: Option<TransformConfig>,
@@ -94,7 +95,7 @@ pub struct StreamConfig {
     pub deny_delete: bool,
     pub deny_purge: bool,
     pub allow_rollup_hdrs: bool,
-    pub consumer_limits: Value,
+    pub consumer_limits: JsonText,
     pub allow_msg_ttl: bool,
     pub subject_delete_marker_ttl: i64,
     pub allow_msg_counter: bool,
@@ -102,7 +103,7 @@ pub struct StreamConfig {
     pub allow_msg_schedules: bool,
     pub persist_mode: String,
     pub allow_batched: bool,
-    pub metadata: Value,
+    pub metadata: StreamMetadata,
 }
 
 impl Default for StreamConfig {
@@ -123,9 +124,9 @@ impl Default for StreamConfig {
             num_replicas: 1,
             no_ack: false,
             duplicate_window: 0,
-            placement: Value::Null,
-            mirror: Value::Null,
-            sources: Value::Null,
+            placement: JsonText::default(),
+            mirror: JsonText::default(),
+            sources: JsonText::default(),
             compression: "none".to_string(),
             first_seq: 0,
             subject_transform: None,
@@ -137,7 +138,7 @@ impl Default for StreamConfig {
             deny_delete: false,
             deny_purge: false,
             allow_rollup_hdrs: false,
-            consumer_limits: Value::Null,
+            consumer_limits: JsonText::default(),
             allow_msg_ttl: false,
             subject_delete_marker_ttl: 0,
             allow_msg_counter: false,
@@ -145,7 +146,7 @@ impl Default for StreamConfig {
             allow_msg_schedules: false,
             persist_mode: String::new(),
             allow_batched: false,
-            metadata: Value::Null,
+            metadata: StreamMetadata::default(),
         }
     }
 }
@@ -158,7 +159,7 @@ impl StreamConfig {
 
     /// Returns whether a restore or a migration is still filling the stream (ADR-0029).
     pub(crate) fn is_staged(&self) -> bool {
-        self.metadata.get("natsfleet.migrating").is_some()
+        self.metadata.is_staged
     }
 }
 

@@ -86,8 +86,9 @@ impl Origin {
 
 /// All origins of a stream, in the order of its configuration.
 pub(super) fn parse_origins(config: &StreamConfig) -> Vec<Origin> {
-    let mirror = config.mirror.is_object().then_some((true, &config.mirror));
-    let sources = config.sources.as_array().into_iter().flatten().map(|source| (false, source));
+    let (mirror, sources) = (config.mirror.parse(), config.sources.parse());
+    let mirror = mirror.is_object().then_some((true, &mirror));
+    let sources = sources.as_array().into_iter().flatten().map(|source| (false, source));
     mirror.into_iter().chain(sources).map(|(is_mirror, value)| build_origin(is_mirror, value, config)).collect()
 }
 

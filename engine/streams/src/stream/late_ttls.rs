@@ -40,7 +40,8 @@ pub(super) struct LateTtls {
 impl LateTtls {
     /// Starts a search of the stored messages, if the stream may have any without a deadline.
     pub fn start(&mut self, config: &StreamConfig, contents: &Contents<impl BlockStorage>, pause_ns: i64) {
-        let has_origins = !config.mirror.is_null() || config.sources.as_array().is_some_and(|list| !list.is_empty());
+        let has_origins =
+            !config.mirror.is_null() || config.sources.parse().as_array().is_some_and(|list| !list.is_empty());
         let totals = contents.store().totals();
         if config.allow_msg_ttl && has_origins && totals.messages > 0 {
             self.search = Some(Search { next: totals.first_seq, last: totals.last_seq, pause_ns, due_ns: 0 });

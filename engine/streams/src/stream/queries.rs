@@ -68,7 +68,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns whether a replica without a leader may answer direct gets.
     pub fn allows_stale_reads(&self) -> bool {
-        self.config().metadata.get("natsfleet.stale_reads").is_none_or(|value| value != "deny")
+        !self.config().metadata.denies_stale_reads
     }
 
     /// Returns the `state` of stream info without options.

@@ -9,7 +9,6 @@ use super::Stream;
 use crate::api::Retention;
 use crate::consumer::AckRecord;
 use crate::encoding::binary::Reader;
-use crate::encoding::times::parse_duration;
 use crate::entry::{records_of, InboundMessage, InboundMessages, RecordKind, Records};
 use crate::raft::SyncRule;
 use crate::store::BlockStorage;
@@ -52,8 +51,7 @@ impl<B: BlockStorage> Stream<B> {
         if records_of(data).any(|(kind, body)| self.is_relied_on(kind, body)) {
             return SyncRule::Always;
         }
-        let chosen = self.config().metadata.get("natsfleet.sync_interval");
-        match chosen.and_then(|value| parse_duration(value.as_str()?)) {
+        match self.config().metadata.sync_interval_ns {
             Some(interval_ns @ 1..) => SyncRule::Within { interval_ns: interval_ns as u64 },
             None if self.config().persist_mode == "async" => SyncRule::Within { interval_ns: ASYNC_INTERVAL_NS },
             _ => SyncRule::ByNode,
@@ -87,10 +85,8 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns whether gets are answered without asking other replicas. `by_default` is the node's setting, which does
     /// not apply to the server's own streams.
     pub fn reads_locally(&self, by_default: bool) -> bool {
-        match self.config().metadata.get("natsfleet.reads") {
-            Some(value) => value == "local",
-            None => by_default && self.allows_stale_reads() && !self.is_mqtt_stream(),
-        }
+        let chosen = self.config().metadata.reads_locally;
+        chosen.unwrap_or_else(|| by_default && self.allows_stale_reads() && !self.is_mqtt_stream())
     }
 
     /// Returns whether nobody waits for the commit of these proposed records. A consumer that is ordered by key does.
