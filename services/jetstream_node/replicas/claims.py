@@ -55,7 +55,7 @@ class Claims:
         """Whether messages can be forwarded to leaders."""
         self._served: set[int] = set()
         self._suspended: set[int] = set()
-        self._claims: dict[int, set[Subscription]] = {}
+        self._claims: dict[int, list[Subscription]] = {}
         self._silent: set[Subscription] = set()
         self._stopped: set[int] = set()
 
@@ -73,13 +73,13 @@ class Claims:
     def update(self, group: int) -> None:
         """Bring the claims of a group in line with its assignment."""
         is_wanted = self.is_enabled and group in self._served and group not in self._suspended
-        before, after = self._claims.pop(group, set()), self._list_claims(group) if is_wanted else []
+        before, after = set(self._claims.pop(group, ())), self._list_claims(group) if is_wanted else []
         if ended := before.difference(after):
             self._worker.unsubscribe(list(ended))
         if added := [claim for claim in after if claim not in before]:
             self._worker.subscribe(added)
         if after:
-            self._claims[group] = set(after)
+            self._claims[group] = after
 
     def _list_claims(self, group: int) -> list[Subscription]:
         """The claim of API requests comes first, so that routers release those together with the other messages."""

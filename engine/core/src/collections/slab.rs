@@ -24,6 +24,8 @@ impl<T> Slab<T> {
                 at
             }
             None => {
+                // Many slabs never get a second value, and the list would begin with space for four.
+                self.entries.reserve_exact(usize::from(self.entries.is_empty()));
                 self.entries.push(Some(value));
                 (self.entries.len() - 1) as u32
             }

@@ -1,8 +1,9 @@
 //! Per-connection state: identity, limits, permissions and pending output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
-use crate::collections::hash::{seeded_state, BytesMap};
+use crate::collections::hash::{seeded_state, BytesMap, SeededState};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
@@ -56,7 +57,7 @@ pub struct Conn {
     pub(crate) kind: ConnKind,
     pub(crate) admission: Admission,
     pub(crate) out: OutBuf,
-    pub(crate) subs: BytesMap<u32>,
+    pub(crate) subs: HashMap<Arc<[u8]>, u32, SeededState>,
     /// Remote interest in accounts that are not yet known locally, with queue weights. An account's keys are adjacent.
     pub(crate) deferred_interest: BTreeMap<Box<[u8]>, u32>,
     pub(crate) last_match: LastMatch,
@@ -138,7 +139,7 @@ impl Conn {
             kind: admission.kind,
             mqtt: admission.mqtt.then(Box::default),
             admission,
-            subs: BytesMap::with_hasher(seeded_state(seed)),
+            subs: HashMap::with_hasher(seeded_state(seed)),
             opened_ns: now_ns,
             last_in_ns: now_ns,
             ..Self::default()

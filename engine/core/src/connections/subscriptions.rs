@@ -1,5 +1,7 @@
 //! Local subscriptions and remote interest.
 
+use std::sync::Arc;
+
 use crate::accounts::{Account, Accounts};
 use crate::collections::slab::Slab;
 use crate::connections::conn::Conn;
@@ -29,7 +31,8 @@ pub struct Sub {
     pub(crate) position: Position,
     pub(crate) subject: Box<[u8]>,
     pub(crate) queue: Option<Box<[u8]>>,
-    pub(crate) sid: Box<[u8]>,
+    /// Shared with the connection's table. For remote interest it is as long as the subject and the queue together.
+    pub(crate) sid: Arc<[u8]>,
 }
 
 /// All subscriptions by ID. Keeps each one in step with its connection's sid table and its account's sublist.
@@ -89,7 +92,7 @@ impl Subscriptions {
     ) -> u32 {
         let position = account.sublist.insert(subject, 0);
         let sub = build(position);
-        let sid = sub.sid.clone();
+        let sid = Arc::clone(&sub.sid);
         let id = self.by_id.insert(sub);
         // Replace the placeholder now that the subscription ID is known.
         account.sublist.set(position, id);
@@ -116,7 +119,7 @@ impl Subscriptions {
             account: sub.account,
             subject: sub.subject.clone(),
             queue: sub.queue.clone().unwrap_or_default(),
-            sid: sub.sid.clone(),
+            sid: (*sub.sid).into(),
             delivered: sub.delivered,
             max: sub.max,
         }

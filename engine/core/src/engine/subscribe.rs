@@ -1,7 +1,8 @@
 //! SUB and UNSUB handling.
 
+use std::collections::HashMap;
+
 use crate::cluster::InterestRef;
-use crate::collections::hash::BytesMap;
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::monitoring::RefusalCause;
@@ -158,7 +159,7 @@ impl Engine {
     pub(super) fn drop_subs(&mut self, slot: u32) -> u32 {
         let Some(conn) = self.conns.get_mut(slot) else { return 0 };
         // A default map would lose the hash seed.
-        let empty = BytesMap::with_hasher(conn.subs.hasher().clone());
+        let empty = HashMap::with_hasher(conn.subs.hasher().clone());
         let subs = std::mem::replace(&mut conn.subs, empty);
         for &sub_id in subs.values() {
             self.remove_sub(sub_id);

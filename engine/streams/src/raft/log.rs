@@ -1,7 +1,6 @@
 //! A group's Raft log in memory. Terms and WAL positions are always kept; payloads are cached while needed.
 
-use std::collections::btree_map::Entry as MapEntry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use natsfleet_core::invariants::{require, Checked};
@@ -57,6 +56,12 @@ pub struct EntryId {
     pub term: u64,
 }
 
+#[derive(Debug, PartialEq, Eq)]
+struct SegmentUse {
+    segment: u64,
+    entries: u64,
+}
+
 /// The log remembers where this many of its compacted terms ended.
 const TERM_ENDS_MAX: usize = 8;
 /// A log that was long for a while keeps memory for this many entries.
@@ -75,8 +80,8 @@ pub struct RaftLog {
     first_cached: u64,
     /// The total size of the cached payloads.
     cached_bytes: usize,
-    /// The number of entries in each WAL segment that has any.
-    segments: BTreeMap<u64, u64>,
+    /// The WAL segments that have entries, the oldest first.
+    segments: VecDeque<SegmentUse>,
     /// The size of their records.
     record_bytes: u64,
     /// The WAL segment of each dropped entry.
@@ -188,16 +193,23 @@ impl RaftLog {
 
     fn add_record(&mut self, position: LogPosition, bytes: u32) {
         if position.segment > 0 {
-            *self.segments.entry(position.segment).or_default() += 1;
+            match self.find_segment(position) {
+                Ok(at) => self.segments[at].entries += 1,
+                Err(at) => self.segments.insert(at, SegmentUse { segment: position.segment, entries: 1 }),
+            }
             self.record_bytes += encoded_size(bytes as usize) as u64;
         }
     }
 
+    fn find_segment(&self, position: LogPosition) -> Result<usize, usize> {
+        self.segments.binary_search_by_key(&position.segment, |used| used.segment)
+    }
+
     fn release_record(&mut self, position: LogPosition, bytes: u32) {
-        let MapEntry::Occupied(mut count) = self.segments.entry(position.segment) else { return };
-        *count.get_mut() -= 1;
-        if *count.get() == 0 {
-            count.remove();
+        let Ok(at) = self.find_segment(position) else { return };
+        self.segments[at].entries -= 1;
+        if self.segments[at].entries == 0 {
+            self.segments.remove(at);
         }
         self.record_bytes -= encoded_size(bytes as usize) as u64;
         self.released.push(position.segment);
@@ -258,7 +270,7 @@ impl RaftLog {
 
     /// Returns the indexes up to `last` of the entries that are stored in `segment` or an older one.
     pub fn indexes_in(&self, segment: u64, last: u64) -> impl Iterator<Item = u64> + '_ {
-        let count: u64 = self.segments.range(..=segment).map(|(_, count)| count).sum();
+        let count: u64 = self.segments.iter().take_while(|used| used.segment <= segment).map(|used| used.entries).sum();
         let slots = self.slots().take_while(move |(index, _)| *index <= last);
         let stored = slots.filter(move |(_, slot)| (1..=segment).contains(&slot.position.segment));
         stored.map(|(index, _)| index).take(count as usize)
@@ -266,7 +278,7 @@ impl RaftLog {
 
     /// Returns the oldest WAL segment that holds an entry.
     pub fn oldest_segment(&self) -> Option<u64> {
-        self.segments.first_key_value().map(|(segment, _)| *segment)
+        self.segments.front().map(|used| used.segment)
     }
 
     /// Returns the space that the entries take in the WAL.

@@ -21,11 +21,11 @@ pub enum ProgressState {
     /// Pipelining entries without waiting for acknowledgements.
     Replicate,
     /// Sending a snapshot, because the follower is too far behind.
-    Snapshot(OutgoingSnapshot),
+    Snapshot(Box<OutgoingSnapshot>),
 }
 
 /// A snapshot being sent to a follower.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct OutgoingSnapshot {
     /// Last included index; set with chunk 0. From then on, `compacted <= index <= commit`.
     pub index: u64,

@@ -34,7 +34,7 @@ pub struct Reads {
     requested: ReadTicket,
     /// The last read that may be served. `confirmed < round.covers <= requested`.
     confirmed: ReadTicket,
-    round: Option<Round>,
+    round: Option<Box<Round>>,
     is_readable: bool,
     behind_since_ns: Option<u64>,
     leaderless_since_ns: Option<u64>,
@@ -188,8 +188,15 @@ impl<F: WalFiles> MultiRaft<F> {
             None => {
                 let id = replica.leader_state().map_or_else(|| self.rng.next_u64(), |state| state.round + 1);
                 let index = replica.leader_read_index().map(|index| (index, ConfState::default()));
-                replica.reads.round =
-                    Some(Round { covers: requested, id, term, leader, retry_ns, index, responders: Vec::new() });
+                replica.reads.round = Some(Box::new(Round {
+                    covers: requested,
+                    id,
+                    term,
+                    leader,
+                    retry_ns,
+                    index,
+                    responders: Vec::new(),
+                }));
                 id
             }
         };

@@ -136,7 +136,7 @@ pub struct Replica {
     /// Until this time, the first voter of a new group campaigns ahead of its election timeout.
     pub early_campaign_until_ns: u64,
     pub last_contact_ns: u64,
-    pub incoming_snapshot: Option<IncomingSnapshot>,
+    pub incoming_snapshot: Option<Box<IncomingSnapshot>>,
     pub recovery: Recovery,
     pub reads: Reads,
     /// The leader's last ReadIndex round, and whether it has arrived since the last `ready`. A read waits for the answer.

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use super::log::EntryId;
-use super::membership::ConfState;
 use super::message::{Append, InstallSnapshot, Message};
-use super::progress::{CatchUp, OutgoingSnapshot, Progress, ProgressState};
+use super::progress::{CatchUp, Progress, ProgressState};
 use super::replica::{Context, IncomingSnapshot, Replica};
 use super::types::{GroupId, PeerId, SnapshotChunk, SnapshotEvent};
 
@@ -21,14 +20,7 @@ const RESTART: u32 = u32::MAX;
 
 /// Switches a follower to the snapshot state and requests chunk 0 from the stream.
 pub fn start_snapshot(group: GroupId, progress: &mut Progress, events: &mut Vec<SnapshotEvent>) {
-    progress.state = ProgressState::Snapshot(OutgoingSnapshot {
-        index: 0,
-        term: 0,
-        members: ConfState::default(),
-        number: 0,
-        chunk: None,
-        sent_ns: 0,
-    });
+    progress.state = ProgressState::Snapshot(Box::default());
     let copies = progress.catch_up.map_or(0, |catch_up| catch_up.copies);
     progress.catch_up = Some(CatchUp { copies, ..CatchUp::default() });
     events.push(SnapshotEvent::ChunkRequested { group, to: progress.peer, number: 0 });
@@ -137,7 +129,7 @@ impl Replica {
             _ => return self.send(leader, Message::SnapshotAck { index, number: RESTART }, ctx),
         }
         self.incoming_snapshot =
-            Some(IncomingSnapshot { leader, index, term: index_term, members, number, last, busy: true });
+            Some(Box::new(IncomingSnapshot { leader, index, term: index_term, members, number, last, busy: true }));
         let data = Arc::unwrap_or_clone(data);
         ctx.snapshots.push(SnapshotEvent::ChunkReceived { group: self.group, index, number, last, data });
     }
@@ -150,7 +142,7 @@ impl Replica {
             return;
         };
         incoming.busy = false;
-        let IncomingSnapshot { leader, index, last, .. } = *incoming;
+        let IncomingSnapshot { leader, index, last, .. } = **incoming;
         if let Some(incoming) = self.incoming_snapshot.take_if(|_| last) {
             // No entries were delivered during the transfer, so the stream is exactly at `index`.
             (self.applying_index, self.checkpoint) = (index, index);

@@ -60,7 +60,7 @@ impl<B: BlockStorage> Contents<B> {
         if u64::try_from(config.max_msgs_per_subject).is_ok_and(|limit| (1..count_max).contains(&limit)) {
             self.removals.push_back(Removal::OverSubjectLimit(Default::default()));
         }
-        if config.discard == Discard::Old {
+        if config.discard == Discard::Old && self.store.totals().messages > 0 {
             self.removals.push_back(Removal::OverTotals);
         }
     }

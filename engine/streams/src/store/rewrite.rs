@@ -102,7 +102,7 @@ pub(super) struct Rewrites {
     sources: Option<Vec<u64>>,
     replaced: Option<FileName>,
     /// The started rewrite, if the storage has no thread for it.
-    performed: Option<Rewrite>,
+    performed: Option<Box<Rewrite>>,
     /// Files that no checkpoint needs: plain copies of compressed blocks, and results that came too late.
     pub(super) superseded: Vec<FileName>,
     /// Blocks that could not be read, or whose result was of no use. They are tried again after the next checkpoint.
@@ -144,7 +144,7 @@ impl<B: BlockStorage> Store<B> {
         self.rewrites.sources = Some(task.iter().flat_map(Task::sources).collect());
         let rewrite = Rewrite { superseded: std::mem::take(&mut self.rewrites.superseded), task, result: Ok(()) };
         self.rewrites.replaced = rewrite.replaced_file();
-        self.rewrites.performed = self.blocks.rewrite_later(rewrite);
+        self.rewrites.performed = self.blocks.rewrite_later(rewrite).map(Box::new);
         self.rewrites.performed.iter_mut().for_each(|rewrite| rewrite.perform(&mut self.blocks));
         true
     }
@@ -158,7 +158,7 @@ impl<B: BlockStorage> Store<B> {
     /// there is none, or if it is still in progress and `wait` is not set.
     pub fn finish_rewrite(&mut self, wait: bool) -> Option<Result<(), StorageError>> {
         let Rewrite { superseded, task, result } =
-            self.rewrites.performed.take().or_else(|| self.blocks.take_rewritten(wait))?;
+            self.rewrites.performed.take().map(|rewrite| *rewrite).or_else(|| self.blocks.take_rewritten(wait))?;
         (self.rewrites.sources, self.rewrites.replaced) = (None, None);
         // Checkpoints try again to delete these, and report the error.
         self.obsolete.extend(superseded.into_iter().map(|name| (name, 0)));

@@ -101,7 +101,8 @@ impl SubjectNames {
         let id = self.len;
         if id.is_multiple_of(PAGE_IDS) {
             // The first page grows as needed, because most streams have few subjects.
-            let entries = Vec::with_capacity(if id == 0 { 0 } else { PAGE_IDS });
+            let entries = Vec::with_capacity(if id == 0 { 1 } else { PAGE_IDS });
+            self.pages.reserve_exact(usize::from(id == 0));
             self.pages.push(Page { signatures: Vec::with_capacity(entries.capacity()), entries, ..Page::default() });
         }
         let offset = self.change_page(id / PAGE_IDS, |names| {

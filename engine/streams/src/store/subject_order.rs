@@ -65,7 +65,8 @@ impl SubjectOrder {
     pub(super) fn insert(&mut self, id: SubjectId, names: &SubjectNames) {
         let Position { leaf, at } = self.position_of(names.name(id), names);
         let Some(Leaf { ids, .. }) = self.leaves.get_mut(leaf) else {
-            return self.leaves.push(Leaf { start: Box::default(), ids: vec![id] });
+            self.leaves = vec![Leaf { start: Box::default(), ids: vec![id] }];
+            return;
         };
         ids.insert(at, id);
         if ids.len() == LEAF_IDS_MAX {

@@ -19,7 +19,7 @@ pub(super) struct Backlog {
     entries: VecDeque<(u64, Arc<Vec<u8>>)>,
     bytes: usize,
     /// How much of the first entry is applied, and the message that keeps it from going on, if any.
-    cursor: Cursor,
+    cursor: Option<Box<Cursor>>,
     cause: Option<Unreadable>,
     /// The losses that these entries declare.
     losses: Vec<Loss>,
@@ -38,7 +38,7 @@ impl Backlog {
     }
 
     fn halt(&mut self, cursor: Cursor, halt: Halt) {
-        self.cursor = cursor;
+        self.cursor = Some(Box::new(cursor));
         self.cause = match halt {
             Halt::Unreadable(cause) => Some(cause),
             Halt::Unfinished => None,
@@ -171,7 +171,7 @@ impl<B: BlockStorage> Stream<B> {
         // Only a stalled stream gets here with reads left, and nothing would resume it after them.
         let _finished = self.continue_reads(Step::UNLIMITED, out);
         while let Some((index, data)) = self.backlog.entries.pop_front() {
-            let mut cursor = std::mem::take(&mut self.backlog.cursor);
+            let mut cursor = self.backlog.cursor.take().map_or_else(Cursor::default, |cursor| *cursor);
             loop {
                 self.contents.store_mut().set_repeats_entry(index <= self.backlog.replayed_until);
                 let Err(halt) = self.apply_or_discard(index, &data, (&mut cursor, step), out) else { break };

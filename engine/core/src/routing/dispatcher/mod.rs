@@ -263,7 +263,7 @@ impl<'a> Dispatcher<'a> {
             exhausted.push(target.sub);
             if self.settings.debug_events && conn.kind == ConnKind::Client {
                 let (cid, max) = (conn.admission.cid, sub.max);
-                self.events.push(Event::AutoUnsubscribed { cid, sid: sub.sid.clone(), max });
+                self.events.push(Event::AutoUnsubscribed { cid, sid: (*sub.sid).into(), max });
             }
         }
         if matches!(conn.kind, ConnKind::Internal | ConnKind::Streams) {
