@@ -28,6 +28,11 @@ fn share(work: u64, streams: usize) -> Budget {
 
 /// Entries and long reads.
 impl Replicas {
+    /// Returns how many threads share the phases.
+    pub(crate) fn threads(&self) -> usize {
+        self.workers.count()
+    }
+
     /// Adds a stream's next entry to those that `apply_queued` applies.
     pub(crate) fn queue_entry(&mut self, group: u32, entry: Entry) {
         self.unapplied.entry(group).or_default().push(entry);

@@ -84,10 +84,15 @@ impl Workers {
         Self { threads: (1..count).map(|_| TaskPool::new("nf-streams-more", 1)).collect() }
     }
 
+    /// Returns the number of threads, including the caller's.
+    pub(super) fn count(&self) -> usize {
+        self.threads.len() + 1
+    }
+
     /// Removes the tasks that are worth another thread, and returns them with that thread's number. A single busy worker
     /// is not worth it, since the caller would only wait.
     pub(super) fn split_off<T: Task>(&self, tasks: &mut Vec<T>) -> Vec<(usize, Vec<T>)> {
-        let (count, total) = (self.threads.len() + 1, tasks.iter().map(T::bytes).sum::<usize>());
+        let (count, total) = (self.count(), tasks.iter().map(T::bytes).sum::<usize>());
         if count == 1 || total < 2 * SHARE_BYTES_MIN {
             return Vec::new();
         }

@@ -50,13 +50,14 @@ use crate::maintenance::scrub::Scrubber;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
+use crate::replicas::steps::PHASE_WORK;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::membership::MembershipChanges;
 use crate::replication::meta::MetaGroup;
 use crate::replication::peers::Peers;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
-use crate::scheduler::{Event, Scheduler, Signals};
+use crate::scheduler::{Event, Scheduler, Signals, JOBS_WORK};
 use crate::storage::directories::StreamDirs;
 use crate::storage::manifest::Manifest;
 use crate::storage::reserve::Reserve;
@@ -70,6 +71,9 @@ use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
 use crate::worker::sourced::SourcedInput;
 use natsfleet_driver::sys::lock;
 use natsfleet_driver::StreamExchange;
+
+/// The sum of the budgets of an iteration's phases.
+const ITERATION_WORK: u64 = 4 * PHASE_WORK + 2 * JOBS_WORK;
 
 /// The coordinator of the stream worker thread.
 pub(crate) struct StreamWorker {
@@ -289,6 +293,15 @@ impl StreamWorker {
         self.stall_timer.on_iteration_end();
     }
 
+    /// Runs one iteration without waiting, and panics if its streams exceed the budget. Only tests and the simulator call this.
+    fn run_checked(&mut self) {
+        let before: Vec<_> = self.replicas.iter().map(|(group, _)| (group, self.replicas.work_of(group))).collect();
+        self.run_once(Some(Duration::ZERO));
+        let work: u64 = before.iter().map(|&(group, work)| self.replicas.work_of(group).saturating_sub(work)).sum();
+        let budget = ITERATION_WORK * self.replicas.threads() as u64;
+        assert!(work <= budget, "an iteration has done {work} units of work, and its budget is {budget}");
+    }
+
     /// Compares the system clock with those of the other nodes, and passes the result to the streams.
     fn decide_time(&mut self) {
         let members = self.raft.status(META, self.clock.elapsed_ns()).map_or(0, |meta| meta.voters.len());
@@ -396,7 +409,7 @@ impl Turns for StreamWorker {
     }
 
     fn take_turn(&mut self) -> NextTurn {
-        self.run_once(Some(Duration::ZERO));
+        self.run_checked();
         match self.state {
             State::Running if self.exchange.expect_input() => return self.timeout().into(),
             State::Running => return NextTurn::After(Duration::ZERO),

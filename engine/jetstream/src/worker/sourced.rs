@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
-use natsfleet_core::role_link::stream_input::{decode_record, KIND_BITS};
+use natsfleet_core::role_link::stream_input::{decode_record, records, KIND_BITS};
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::stream::InboundKind;
 
@@ -105,11 +105,13 @@ impl StreamWorker {
             return self.propose_sourced(group, batch);
         };
         // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
-        let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
-        let ends: Vec<usize> = std::iter::successors(Some(0), next_record).collect();
-        let is_quota = !error.is(ErrorCode::StoreFailed);
-        let end =
-            ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
+        let mut end = 0;
+        for record in records(batch).take_while(|_| !error.is(ErrorCode::StoreFailed)) {
+            if self.check_publish(group, (end + record.bytes()) as u64).is_some() {
+                break;
+            }
+            end += record.bytes();
+        }
         let (admitted, rejected) = batch.split_at(end);
         self.propose_sourced(group, admitted);
         self.replicas.reject_sourced(group, rejected, &error);

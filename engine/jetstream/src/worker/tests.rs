@@ -225,7 +225,7 @@ impl Cluster {
         let mut packets = Vec::new();
         for member in &mut self.members {
             let Some(worker) = &mut member.worker else { continue };
-            worker.run_once(Some(Duration::ZERO));
+            worker.run_checked();
             Vec::from_iter(worker.replicas.iter().map(|(group, _)| group))
                 .into_iter()
                 .for_each(|group| worker.finish_tasks(group));

@@ -55,11 +55,14 @@ fn worker_sleeps_until_the_end_of_a_checkpoint_wakes_it() {
     cluster.checkpoint(1);
     cluster.publish(10, b"one");
     start_checkpoints(&mut cluster);
-    // The test's clock stands still, so no deadline can end a wait.
+    // The test's clock stands still, so no deadline of the worker can end a wait.
+    let patience = Duration::from_secs(30);
     while is_checkpointing(&mut cluster) {
         let worker = cluster.worker(1);
-        let timeout = worker.timeout().filter(Duration::is_zero);
-        worker.run_once(timeout);
+        let timeout = worker.timeout().filter(Duration::is_zero).unwrap_or(patience);
+        let start = std::time::Instant::now();
+        worker.run_once(Some(timeout));
+        assert!(start.elapsed() < patience, "nothing has woken the worker");
     }
     assert!(!needs_checkpoint(&mut cluster));
 }
