@@ -53,11 +53,16 @@ class Changes:
 
     async def read_settled(self, stream: Stream, via: str) -> bool:
         """Read a stream whose replicas are all current. A local read may miss the last moments even then."""
-        if not await self._clients[via].read(stream):
+        if Setting.LOCAL_READS not in self._cluster.settings:
+            return await self._clients[via].read(stream)
+        # A node that the stream has left may not know that yet, and its old replica then still answers.
+        if not (cluster := (await self._cluster.request(via, f"$JS.API.STREAM.INFO.{stream.name}")).get("cluster")):
             return False
-        if Setting.LOCAL_READS in self._cluster.settings:
-            reads = self._recorder.history.reads
-            reads[-1] = replace(reads[-1], began_at=reads[-1].began_at - REPLICATION_S)
+        is_follower = any(peer["name"] == via for peer in cluster.get("replicas", ()))
+        if not await self._clients[via if is_follower else cluster.get("leader", via)].read(stream):
+            return False
+        reads = self._recorder.history.reads
+        reads[-1] = replace(reads[-1], began_at=reads[-1].began_at - REPLICATION_S)
         return True
 
     @action
