@@ -158,6 +158,7 @@ class JetStreamNode:
             core.incidents,
             core.rotation,
             self._role_exit.halt,
+            nursery,
             on_nodes_changed=core.reads.revoke_all,
         )
         notifications = NotificationHandler(

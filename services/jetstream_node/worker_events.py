@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import assert_never
+from typing import NamedTuple, assert_never
 
+import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.meta_group import MetaGroup
 from services.jetstream_node.meta.entries import MetaEntry
-from services.jetstream_node.meta.state_machine import AssignmentChange
+from services.jetstream_node.meta.state_machine import AssignmentChange, SnapshotReader
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.transfers import LeaderTransfers
@@ -29,6 +30,11 @@ from services.shared.engine.stream_events import (
 )
 
 
+class _ReceivedSnapshot(NamedTuple):
+    applied: int
+    reader: SnapshotReader
+
+
 class WorkerEvents:
     """Receives what the worker reports without a request. `halt` stops the role with a fatal error.
 
@@ -45,6 +51,7 @@ class WorkerEvents:
         incidents: IncidentReporter,
         rotation: KeyRotation,
         halt: Callable[[str], None],
+        nursery: trio.Nursery,
         *,
         on_nodes_changed: Callable[[], None],
     ) -> None:
@@ -57,9 +64,13 @@ class WorkerEvents:
         self._incidents = incidents
         self._rotation = rotation
         self._halt = halt
+        self._nursery = nursery
+        self._received: _ReceivedSnapshot | None = None
+        """The snapshot that is being decoded. The next event of the meta group completes that, which keeps their order."""
 
     def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed meta entry."""
+        self._install_snapshot()
         change = self._meta.apply(index, entry)
         if change is None:
             self._on_nodes_changed()
@@ -68,11 +79,12 @@ class WorkerEvents:
 
     def handle(self, event: NodeEvent) -> None:
         """Pass an event to the parts that it concerns."""
+        if isinstance(event, MetaSnapshotReceived) or event.group == META:
+            self._install_snapshot()
         match event:
             case MetaSnapshotReceived(index, state):
-                self._meta.install_snapshot(index, state.decode())
-                self._on_nodes_changed()
-                self._check_format()
+                self._received = _ReceivedSnapshot(index, SnapshotReader(state.decode()))
+                self._nursery.start_soon(self._decode_snapshot, name="meta snapshot")
             case RoleChanged(group, role, leader, term):
                 self._leaders.update(group, leader, term=term)
                 if group == META:
@@ -90,6 +102,18 @@ class WorkerEvents:
                 self._on_incident(group, incident)
             case _:
                 assert_never(event)
+
+    async def _decode_snapshot(self) -> None:
+        while self._received is not None and self._received.reader.read_step():
+            await trio.lowlevel.checkpoint()
+        self._install_snapshot()
+
+    def _install_snapshot(self) -> None:
+        received, self._received = self._received, None
+        if received is not None:
+            self._meta.install_snapshot(received.applied, received.reader)
+            self._on_nodes_changed()
+            self._check_format()
 
     def _check_format(self) -> None:
         if problem := self._meta.format_problem():

@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from services.jetstream_node.meta import state_machine
 from services.jetstream_node.storage import meta_store
 from services.shared.engine.operations import META
 from services.shared.process.role_plan import JETSTREAM_ROLE
@@ -44,6 +45,7 @@ class Cluster:
             node.configure(self._write_config(node))
         if Setting.FREQUENT_CHECKPOINTS in script.settings:
             meta_store.CHECKPOINT_ENTRIES = SHORT_META_LOG
+            state_machine.STREAMS_PER_STEP = 1
 
     def _write_config(self, node: Node) -> str:
         def choose(setting: Setting, text: str) -> str:

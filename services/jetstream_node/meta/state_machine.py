@@ -7,6 +7,7 @@ peers host the stream, and the previous assignment is kept so that the move can 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Container
 from typing import Final, assert_never
 
@@ -26,6 +27,12 @@ FIRST_GROUP: Final = 1
 VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
+STREAMS_PER_STEP: Final = 64
+_STREAMS_START: Final = re.compile(r'{"version":[^[{]*"streams": *\[')
+"""Every release begins a snapshot like this. Any other text is decoded in one piece."""
+_STREAM_START: Final = re.compile(r"\s*,?\s*(?={)")
+_DECODER: Final = json.JSONDecoder()
+_MALFORMED: Final = "the meta state is malformed"
 
 
 class MoveOrigin(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -286,14 +293,15 @@ class MetaStateMachine:
         return replace(change, replaced=replaced)
 
     def _put(self, before: StreamAssignment | None, after: StreamAssignment) -> AssignmentChange:
-        self.assignments[after.account, after.config.name] = self.by_group[after.group] = after
-        self._encoded[after.group] = json.dumps(to_json(after))
         if before is not None:
             self.loads.record(before.config, before.peers, -1)
-        self._track(after)
+        self.add_stream(after, json.dumps(to_json(after)))
         return AssignmentChange(before, after, is_creation=before is None)
 
-    def _track(self, assignment: StreamAssignment) -> None:
+    def add_stream(self, assignment: StreamAssignment, text: str) -> None:
+        """Index an assignment. `text` is its JSON."""
+        self.assignments[assignment.account, assignment.config.name] = self.by_group[assignment.group] = assignment
+        self._encoded[assignment.group] = text
         self.loads.record(assignment.config, assignment.peers, 1)
         is_settled = not assignment.move_index and not assignment.lacks_peers
         (self.unsettled.discard if is_settled else self.unsettled.add)(assignment.group)
@@ -336,26 +344,16 @@ class MetaStateMachine:
 
     def restore(self, text: str) -> int:
         """Replace the state with a snapshot and return its version. Raise ValueError if that is unsupported."""
-        try:
-            state = json.loads(text)
-            version = state["version"]
-        except (KeyError, TypeError, RecursionError):
-            raise ValueError("the meta state is malformed") from None
-        if version not in VERSIONS:
-            raise ValueError(
-                f"the meta state has format version {version}, "
-                f"but this release reads only up to {max(VERSIONS)}; run the release that wrote it"
-            )
-        snapshot = from_json(state, _Snapshot)
-        stored = zip(snapshot.streams, state.get("streams") or (), strict=True)
-        self._encoded = {assignment.group: json.dumps(value) for assignment, value in stored}
+        return self.install(SnapshotReader(text))
+
+    def install(self, reader: SnapshotReader) -> int:
+        """Like `restore`, for a snapshot of which some steps may have been read."""
+        snapshot = reader.finish()
         self.applied = snapshot.applied
         self.next_group = snapshot.next_group
-        self.assignments = {(stream.account, stream.config.name): stream for stream in snapshot.streams}
-        self.by_group = {assignment.group: assignment for assignment in self.assignments.values()}
-        self.loads, self.unsettled = NodeLoads(), set()
-        for assignment in self.by_group.values():
-            self._track(assignment)
+        streams = reader.streams
+        self.assignments, self.by_group, self._encoded = streams.assignments, streams.by_group, streams._encoded
+        self.loads, self.unsettled = streams.loads, streams.unsettled
         self.nodes = {node.node_id: node for node in snapshot.nodes}
         self.removed = dict(snapshot.removed)
         self.membership_index = snapshot.membership_index
@@ -363,3 +361,52 @@ class MetaStateMachine:
         self.backups, self.purges = dict(snapshot.backups), dict(snapshot.purges)
         self.epoch, self._skipped = snapshot.epoch, snapshot.skipped
         return snapshot.version
+
+
+class SnapshotReader:
+    """Decodes a snapshot in steps, because thousands of streams take seconds. Every method may raise ValueError."""
+
+    def __init__(self, text: str) -> None:
+        self.text: Final = text
+        self.streams: Final = MetaStateMachine()
+        """Holds the streams that have been read, and nothing else."""
+        found = _STREAMS_START.match(text)
+        self._start = self._at = found.end() if found else len(text)
+        _check_version(f"{text[: self._start]}]}}" if found else text)
+
+    def read_step(self) -> bool:
+        """Read further streams, and return whether there may be more."""
+        text = self.text
+        for _ in range(STREAMS_PER_STEP):
+            if not (found := _STREAM_START.match(text, self._at)):
+                return False
+            try:
+                value, self._at = _DECODER.raw_decode(text, found.end())
+            except RecursionError:
+                raise ValueError(_MALFORMED) from None
+            self.streams.add_stream(from_json(value, StreamAssignment), text[found.end() : self._at])
+        return True
+
+    def finish(self) -> _Snapshot:
+        """Read the remaining streams, and return the rest of the state."""
+        while self.read_step():
+            pass
+        snapshot = from_json(_check_version(self.text[: self._start] + self.text[self._at :]), _Snapshot)
+        for assignment in snapshot.streams:
+            self.streams.add_stream(assignment, json.dumps(to_json(assignment)))
+        return snapshot
+
+
+def _check_version(text: str) -> object:
+    """Return the JSON value of a snapshot whose version this release reads."""
+    try:
+        state = json.loads(text)
+        version = state["version"]
+    except (KeyError, TypeError, RecursionError):
+        raise ValueError(_MALFORMED) from None
+    if version not in VERSIONS:
+        raise ValueError(
+            f"the meta state has format version {version}, "
+            f"but this release reads only up to {max(VERSIONS)}; run the release that wrote it"
+        )
+    return state

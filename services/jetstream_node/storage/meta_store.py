@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from services.jetstream_node.meta.entries import Barrier, CreateStream, MetaEntry
 from services.jetstream_node.meta.signals import GroupSignals
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
+from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, SnapshotReader
 from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, is_encrypted
 from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
@@ -315,19 +315,19 @@ class MetaStore:
             self.start_checkpoint()
         return change
 
-    def install_snapshot(self, index: int, state: str) -> None:
+    def install_snapshot(self, index: int, reader: SnapshotReader) -> None:
         """Replace the state with the leader's snapshot at `index`, and persist it."""
         self._join_background()
         before = self.machine.by_group
-        self._file_format = self.machine.restore(state)
+        self._file_format = self.machine.install(reader)
         self.machine.applied = index
         after = self.machine.by_group
         # Deletions come first, because a stream that stays may have taken the name of a deleted one.
         for group in [*sorted(before.keys() - after.keys()), *sorted(after)]:
             if before.get(group) != after.get(group):
                 self._on_change(AssignmentChange(before.get(group), after.get(group)))
-        if self._try_write(state):
-            self._on_checkpoint(index, state)
+        if self._try_write(reader.text):
+            self._on_checkpoint(index, reader.text)
         self._pass_on_state()
         self._signals.notify(_SIGNAL_KEY)
 

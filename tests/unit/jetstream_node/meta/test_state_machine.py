@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, Seat, StreamAssignment
+from services.jetstream_node.meta.state_machine import (
+    STREAMS_PER_STEP,
+    AssignmentChange,
+    MetaStateMachine,
+    Seat,
+    SnapshotReader,
+    StreamAssignment,
+)
 from tests.kit.call_counts import count_calls
 
 
@@ -118,6 +126,40 @@ def test_snapshot_round_trip() -> None:
         restored.removed,
     )
     assert machine.membership_index == restored.membership_index == 7
+
+
+def build_machine(streams: int) -> MetaStateMachine:
+    machine = MetaStateMachine()
+    for index in range(1, streams + 1):
+        machine.apply(index, create_entry(f'S{index}"], {{'))
+    return machine
+
+
+def test_step_of_a_snapshot_does_not_grow_with_its_streams() -> None:
+    calls = []
+    for steps in (1, 2, 20):
+        text = build_machine(steps * STREAMS_PER_STEP).snapshot()
+        reader = SnapshotReader(text)
+        calls.append(max(count_calls(reader.read_step) for _ in range(steps)))
+        calls.append(count_calls(reader.finish))
+        (restored := MetaStateMachine()).install(reader)
+        assert restored.snapshot() == text
+    assert calls[2:4] == calls[4:]
+
+
+def test_snapshot_in_another_layout_is_read_whole() -> None:
+    machine, restored = build_machine(3), MetaStateMachine()
+    restored.restore(json.dumps(json.loads(machine.snapshot()), indent=1, sort_keys=True))
+    assert restored.snapshot() == machine.snapshot()
+
+
+@pytest.mark.parametrize("end", [-1, -300, 100, 5])
+def test_truncated_snapshot_changes_nothing(end: int) -> None:
+    machine = build_machine(2)
+    before = machine.snapshot()
+    with pytest.raises(ValueError, match=r"Expecting|Unterminated"):
+        machine.restore(build_machine(3).snapshot()[:end])
+    assert machine.snapshot() == before
 
 
 def test_legacy_streams_belong_to_legacy_node() -> None:
