@@ -158,8 +158,8 @@ class JetStreamNode:
             core.incidents,
             core.rotation,
             self._role_exit.halt,
-            nursery,
             on_nodes_changed=core.reads.revoke_all,
+            start_soon=nursery.start_soon,
         )
         notifications = NotificationHandler(
             core.registry,

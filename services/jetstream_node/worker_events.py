@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, assert_never
+from typing import assert_never
 
-import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
@@ -17,6 +16,7 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.storage.key_files import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.storage.received_snapshots import ReceivedSnapshots
 from services.jetstream_node.storage.worker_client import NodeEvent
 from services.shared.engine.operations import META
 from services.shared.engine.stream_events import (
@@ -28,11 +28,6 @@ from services.shared.engine.stream_events import (
     TransferChanged,
     TransferSettled,
 )
-
-
-class _ReceivedSnapshot(NamedTuple):
-    applied: int
-    reader: SnapshotReader
 
 
 class WorkerEvents:
@@ -51,9 +46,9 @@ class WorkerEvents:
         incidents: IncidentReporter,
         rotation: KeyRotation,
         halt: Callable[[str], None],
-        nursery: trio.Nursery,
         *,
         on_nodes_changed: Callable[[], None],
+        start_soon: Callable[..., None],
     ) -> None:
         self._on_nodes_changed = on_nodes_changed
         self._meta = meta
@@ -64,13 +59,11 @@ class WorkerEvents:
         self._incidents = incidents
         self._rotation = rotation
         self._halt = halt
-        self._nursery = nursery
-        self._received: _ReceivedSnapshot | None = None
-        """The snapshot that is being decoded. The next event of the meta group completes that, which keeps their order."""
+        self._snapshots = ReceivedSnapshots(self._install_snapshot, start_soon)
 
     def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed meta entry."""
-        self._install_snapshot()
+        self._snapshots.complete()
         change = self._meta.apply(index, entry)
         if change is None:
             self._on_nodes_changed()
@@ -79,12 +72,11 @@ class WorkerEvents:
 
     def handle(self, event: NodeEvent) -> None:
         """Pass an event to the parts that it concerns."""
-        if isinstance(event, MetaSnapshotReceived) or event.group == META:
-            self._install_snapshot()
+        if not isinstance(event, MetaSnapshotReceived) and event.group == META:
+            self._snapshots.complete()
         match event:
             case MetaSnapshotReceived(index, state):
-                self._received = _ReceivedSnapshot(index, SnapshotReader(state.decode()))
-                self._nursery.start_soon(self._decode_snapshot, name="meta snapshot")
+                self._snapshots.receive(index, state.decode())
             case RoleChanged(group, role, leader, term):
                 self._leaders.update(group, leader, term=term)
                 if group == META:
@@ -103,17 +95,10 @@ class WorkerEvents:
             case _:
                 assert_never(event)
 
-    async def _decode_snapshot(self) -> None:
-        while self._received is not None and self._received.reader.read_step():
-            await trio.lowlevel.checkpoint()
-        self._install_snapshot()
-
-    def _install_snapshot(self) -> None:
-        received, self._received = self._received, None
-        if received is not None:
-            self._meta.install_snapshot(received.applied, received.reader)
-            self._on_nodes_changed()
-            self._check_format()
+    def _install_snapshot(self, index: int, reader: SnapshotReader) -> None:
+        self._meta.install_snapshot(index, reader)
+        self._on_nodes_changed()
+        self._check_format()
 
     def _check_format(self) -> None:
         if problem := self._meta.format_problem():
