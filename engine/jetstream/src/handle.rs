@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::RawFd;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use natsfleet_driver::host::{self, Thread};
@@ -83,6 +84,11 @@ impl Streams {
     /// Returns for how long the worker has been in its current iteration. Does not wait for the worker.
     pub fn busy_ns(&self) -> u64 {
         self.stall_gauge.busy_ns()
+    }
+
+    /// Returns a number that stays the same while the streams and Raft groups are idle. Does not wait for the worker.
+    pub fn changes(&self) -> u64 {
+        self.exchange.changes.load(Ordering::Acquire)
     }
 
     /// Returns a descriptor that is readable while events are pending.

@@ -151,6 +151,11 @@ impl StreamWorker {
         self.streams.busy_ns()
     }
 
+    /// Returns a number that stays the same while the streams and Raft groups are idle.
+    fn changes(&self) -> u64 {
+        self.streams.changes()
+    }
+
     /// Adds subscriptions, or advertises drained ones again.
     fn subscribe(&self, py: Python<'_>, subscriptions: In<Vec<Subscription>>) {
         self.submit(py, move |engine, _| {

@@ -96,7 +96,7 @@ class StatsCollector:
 
     async def totals(self) -> jsz.ReplicaTotals:
         """Return the totals of the enabled accounts. Streams are visited only after a change of the assignments."""
-        usage = await self._store.operate(LocalUsage())
+        usage = await self._store.poll(LocalUsage())
         enabled = [account for account in self._accounts.values() if account.limits is not None]
         if (self._reservations_index, self._reservations_accounts) != (index := self._machine.applied, enabled):
             reservations, local_id = jsz.ReplicaTotals(), self._leaders.local_id
@@ -114,7 +114,7 @@ class StatsCollector:
         )
 
     async def disk_waits(self) -> DiskWaitStats:
-        waits = await self._store.operate(DiskWaits())
+        waits = await self._store.poll(DiskWaits())
         return DiskWaitStats(waits.waiters, waits.waits, waits.wait_ns, waits.longest_ns)
 
     async def stats(self, options: JszOptions, *, now: str) -> jsz.StreamStats:
@@ -209,10 +209,10 @@ class StatsCollector:
                 return True
         return False
 
-    async def meta(self) -> MetaClusterInfo | None:
+    async def meta(self, *, is_periodic: bool = False) -> MetaClusterInfo | None:
         """Describe the meta group, or return None if this node is standalone or not a member yet."""
         if (context := self.context) is not None:
             with suppress(ApiError):
-                status = await self._store.operate(GroupStatus(META))
+                status = await (self._store.poll if is_periodic else self._store.operate)(GroupStatus(META))
                 return build_meta_info(context, status, nodes=self._machine.nodes, backlog=self._backlog())
         return None

@@ -77,7 +77,7 @@ class IncidentReporter:
         """Poll for groups that have lost their quorum and report each loss once."""
         while True:
             await wait_for_tick(CHECK_INTERVAL_S)
-            unhealthy = await self._store.operate(Inspect())
+            unhealthy = await self._store.poll(Inspect())
             self.damaged_groups = [group for group, reason in unhealthy.items() if reason in ("damaged", "read_errors")]
             self._unhealthy = {group: self._unhealthy.get(group, 0) + 1 for group in unhealthy}
             leaderless = [

@@ -47,7 +47,7 @@ class MonitoringPages:
 
     async def summary(self) -> JetStreamSummary:
         """Return the configuration and usage totals that the routers include in their own reports."""
-        totals, meta = await self._collector.totals(), await self._collector.meta()
+        totals, meta = await self._collector.totals(), await self._collector.meta(is_periodic=True)
         return JetStreamSummary(
             config=jsz.build_config(self._settings),
             stats=jsz.build_stats(self._accounts.values(), totals, has_meta_group=meta is not None),

@@ -18,11 +18,12 @@ from services.jetstream_node.monitoring.health import WorkerBlockedError
 from services.jetstream_node.monitoring.pages import MonitoringPages
 from services.jetstream_node.monitoring.streamz import StreamLister
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.worker_client import IDLE_POLL_S
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity
-from services.shared.process.ticks import wait_for_tick
+from services.shared.process.ticks import find_next_tick, wait_for_tick
 from services.shared.system.jetstream_status import STREAM_ENDPOINTS
 from services.shared.system.requests import SystemServices, encode_response, server_subjects
 from services.shared.system.server_info import ServerInfo
@@ -69,6 +70,7 @@ class SystemEndpoints:
         self._maintenance = maintenance
         self._services = SystemServices(info, wall_ns=time.time_ns, next_seq=itertools.count(1).__next__)
         self._subjects: list[tuple[str, str]] = []
+        self._published, self._repeat_at = b"", 0.0
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish statistics periodically and run request handlers."""
@@ -81,6 +83,7 @@ class SystemEndpoints:
 
     def set_identity(self, identity: Identity) -> None:
         """Subscribe under this server ID. The ID changes when a separately started router restarts."""
+        self._repeat_at = 0.0
         if (system := self._system) is None or (self._subjects and identity.server_id == self._services.info.id):
             return
         self._services.info = replace(self._services.info, id=identity.server_id, name=identity.server_name)
@@ -142,9 +145,11 @@ class SystemEndpoints:
         return self._services.data_response(report)
 
     async def publish_stats(self) -> None:
-        """Publish the current JetStream statistics to the node's routers."""
+        """Publish the current JetStream statistics to the node's routers. Unchanged ones are repeated less often."""
         if (system := self._system) is None:
             return
         self._collect_counts()
         payload = encode_json(await self._pages.summary())
-        self._engine.publish([Message(system, JETSTREAM_STATS.encode(), payload)])
+        if payload != self._published or trio.current_time() >= self._repeat_at:
+            self._published, self._repeat_at = payload, find_next_tick(IDLE_POLL_S)
+            self._engine.publish([Message(system, JETSTREAM_STATS.encode(), payload)])

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import partial
-from typing import Final, TypeAlias, TypeVar, cast
+from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
 
 import trio
 
@@ -53,6 +53,7 @@ from services.shared.wire.base62 import short_hash
 from services.shared.wire.go_json.encoding import to_json
 
 EVENTS_MAX: Final = 512
+IDLE_POLL_S: Final = 5.0
 BEFORE_PROPOSAL: Final[ContextVar[Callable[[int], None]]] = ContextVar("before proposal", default=lambda group: None)
 """Gets the group of each entry that the current task is about to propose, and may raise ApiError."""
 
@@ -63,6 +64,17 @@ NodeEvent: TypeAlias = (
 """The events that other parts of the node react to."""
 ApplyEntry: TypeAlias = Callable[[int, MetaEntry], AssignmentChange | None]
 """Applies the committed meta entry at an index, and returns the result for its proposer."""
+
+
+class _PollStamp(NamedTuple):
+    changes: int
+    period: float
+
+
+class _Polled(NamedTuple):
+    operation: object
+    stamp: _PollStamp
+    reply: object
 
 
 class WorkerClient:
@@ -97,6 +109,7 @@ class WorkerClient:
         """Random ID of this run of the process. A restore does not outlive the incarnation that started it."""
         self._request_ids = itertools.count(1)
         self._pending = PendingRequests[object]()
+        self._polled: dict[type, _Polled] = {}
         self.failure = ""
         """The current WAL write error, or an empty string."""
 
@@ -231,6 +244,13 @@ class WorkerClient:
     async def operate(self, operation: Operation[T]) -> T:
         """Run an operation on the Raft groups, files or limits of this node."""
         return cast("T", await self._request(partial(self._worker.operate, operation)))
+
+    async def poll(self, operation: Operation[T]) -> T:
+        """Like `operate`, for a periodic read. An idle worker is asked only every `IDLE_POLL_S`."""
+        stamp = _PollStamp(self._worker.changes(), trio.current_time() // IDLE_POLL_S)
+        if (last := self._polled.get(type(operation))) is None or (last.operation, last.stamp) != (operation, stamp):
+            last = self._polled[type(operation)] = _Polled(operation, stamp, await self.operate(operation))
+        return cast("T", last.reply)
 
     def operate_nowait(self, operation: Operation[None]) -> None:
         """Submit an operation that cannot fail, without waiting for it."""

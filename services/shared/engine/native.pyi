@@ -457,6 +457,8 @@ class StreamWorker:
         """Returns for how long a slow or hung disk has been delaying the worker."""
     def busy_ns(self) -> int:
         """Returns for how long the worker has been in its current iteration, whether it computes or waits."""
+    def changes(self) -> int:
+        """Returns a number that stays the same while the streams and Raft groups are idle."""
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:
         """Adds subscriptions, or advertises drained ones again."""
     def unsubscribe(self, subscriptions: Sequence[Subscription], *, drain: bool = ...) -> None:

@@ -5,7 +5,7 @@ pub(crate) mod events;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::RawFd;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -94,6 +94,8 @@ pub(crate) struct Exchange {
     /// An upper bound of the bytes that the router has not read from the role link.
     link_bytes: AtomicUsize,
     spares: Mutex<Vec<Vec<u8>>>,
+    /// Counts the iterations in which a stream or a Raft group had input. A heartbeat between nodes is none.
+    pub(crate) changes: AtomicU64,
 }
 
 impl Exchange {
@@ -116,6 +118,7 @@ impl Exchange {
             awaits_room: AtomicBool::new(false),
             link_bytes: AtomicUsize::new(0),
             spares: Mutex::default(),
+            changes: AtomicU64::new(0),
         })
     }
 

@@ -99,6 +99,8 @@ pub(crate) struct Replicas {
     repairing: BTreeSet<u32>,
     /// The node's default for streams that do not choose how gets are answered.
     pub(crate) reads_locally: bool,
+    /// A stream was called or removed since the worker last reset this.
+    pub(crate) has_changed: bool,
     advisory_ids: Rng,
     /// The time at the start of this iteration.
     pub(super) now: Now,
@@ -134,6 +136,7 @@ impl Replicas {
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
             reads_locally: false,
+            has_changed: false,
             advisory_ids: Rng::new(clock.seed()),
             now,
             clock,
@@ -181,6 +184,7 @@ impl Replicas {
     /// Closes a stream, releases its quota and fails its pending commands.
     pub(crate) fn remove(&mut self, group: u32) {
         self.touched.remove(&group);
+        self.has_changed = true;
         self.quotas.record_usage(group, None, false);
         self.memory.forget(group);
         self.report_usage();
@@ -293,6 +297,7 @@ impl Replicas {
     /// Processes a stream's effects other than outgoing messages: proposals, usage, timers and events.
     pub(crate) fn process_effects(&mut self, group: u32) {
         self.touched.insert(group);
+        self.has_changed = true;
         let mut is_unfinished = false;
         if let Some(replica) = self.by_group.get_mut(&group) {
             replica.set_time(self.now, &mut self.effects);

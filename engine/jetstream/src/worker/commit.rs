@@ -66,6 +66,7 @@ impl StreamWorker {
         let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
         self.raft.set_paused(self.replicas.paused(), now_ns);
         self.raft.tick(now_ns);
+        self.replicas.has_changed |= !self.raft.changed_groups().is_empty();
         self.send_notes();
         self.raft.take_early_packets(now_ns, &mut ready.packets);
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, &mut ready);

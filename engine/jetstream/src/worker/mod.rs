@@ -26,6 +26,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -289,6 +290,9 @@ impl StreamWorker {
         self.replicas.flush_outgoing(&self.exchange);
         if self.index_cache.is_nearly_full() {
             self.trim_index_cache();
+        }
+        if std::mem::take(&mut self.replicas.has_changed) {
+            self.exchange.changes.fetch_add(1, Ordering::Release);
         }
         self.stall_timer.on_iteration_end();
     }
