@@ -13,7 +13,7 @@ GENERATOR_BOUND_CORES = 0.95
 BACKGROUND_CORES = 0.15
 
 _RATE = {"per_second": "throughput_ratio", "cpu_s_per_million": "cpu_ratio"}
-_RATE_AND_LATENCY = {**_RATE, "p50_us": "p50_ratio", "p99_us": "p99_ratio"}
+_RATE_AND_LATENCY = {**_RATE, "p50_us": "p50_ratio", "p99_us": "p99_ratio", "wake_ups": "wake_up_ratio"}
 # For each kind of case: metric -> name of its ratio.
 _RATIOS: Mapping[Kind, Mapping[str, str]] = {
     "flow": _RATE,
@@ -29,7 +29,7 @@ _RATIOS: Mapping[Kind, Mapping[str, str]] = {
         "disk_read_mib": "disk_read_ratio",
     },
     "mqtt": _RATE,
-    "sessions": {**_RATE, "memory_mib": "memory_ratio"},
+    "sessions": {**_RATE, "wake_ups": "wake_up_ratio", "memory_mib": "memory_ratio"},
     "subscribes": _RATE,
     "memory": {"memory_mib": "memory_ratio", "idle_cpu_ms": "idle_cpu_ratio"},
     "idle": {"cpu_s_per_million": "cpu_ratio", "bytes_per_connection": "bytes_per_connection_ratio"},
@@ -72,6 +72,8 @@ def extract_metrics(run: Mapping[str, Any]) -> dict[str, float]:
         "server_busy": run["server_cpu_s"] / run["seconds"],
         "others_busy": run["others_cpu_s"] / run["seconds"],
     }
+    if "server_wake_ups" in run:
+        result["wake_ups"] = run["server_wake_ups"] / messages
     for name in (
         "per_second",
         "p50_us",

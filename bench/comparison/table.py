@@ -39,6 +39,8 @@ def format_row(row: Mapping[str, Any]) -> str:
         for metric, name, label, unit in _EXTRA_METRICS
         if name in row and (metric in ours or metric in theirs)
     ]
+    if row.get("wake_up_ratio") is not None:
+        extras.append(f"wake-ups {ours['wake_ups']:.2f} / {theirs['wake_ups']:.2f}")
     extras += _format_disk(row.get("disk", {}))
     extras += [f"generator-bound: {side}" for side in limited_by_generator(row)]
     if (others := background_load(row)) is not None:

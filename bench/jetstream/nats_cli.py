@@ -32,6 +32,7 @@ class ToolRun:
 
     seconds: float
     server_cpu_s: float
+    server_wake_ups: int
     tool_cpu_s: float
     others_cpu_s: float
 
@@ -41,6 +42,7 @@ class ToolRun:
             "messages": operations,
             "seconds": self.seconds,
             "server_cpu_s": self.server_cpu_s,
+            "server_wake_ups": self.server_wake_ups,
             "generator_cpu_s": self.tool_cpu_s,
             "others_cpu_s": self.others_cpu_s,
         }
@@ -51,6 +53,7 @@ def run_tool(deployment: Deployment, arguments: Sequence[str], *, server: int = 
     """Run `nats` without the user's contexts and environment. Raise RoundFailedError if it fails."""
     command = [str(find_nats_cli()), "--server", deployment.server(server).address, "--timeout", "30s", *arguments]
     pids, environment = deployment.processes(), {"HOME": str(deployment.directory)}
+    wake_ups = process_table.count_wake_ups(pids)
     server_s, tool_s, machine_s = process_table.cpu_seconds(pids), _children_cpu_s(), process_table.machine_seconds()
     begin = time.monotonic()
     try:
@@ -64,7 +67,10 @@ def run_tool(deployment: Deployment, arguments: Sequence[str], *, server: int = 
         raise RoundFailedError(f"nats {' '.join(arguments)}: {done.stderr.decode(errors='replace').strip()[-500:]}")
     server_s, tool_s = process_table.cpu_seconds(pids) - server_s, _children_cpu_s() - tool_s
     others_s = max(process_table.machine_seconds() - machine_s - server_s - tool_s, 0.0)
-    return ToolRun(seconds=seconds, server_cpu_s=server_s, tool_cpu_s=tool_s, others_cpu_s=others_s)
+    wake_ups = max(process_table.count_wake_ups(pids) - wake_ups, 0)
+    return ToolRun(
+        seconds=seconds, server_cpu_s=server_s, server_wake_ups=wake_ups, tool_cpu_s=tool_s, others_cpu_s=others_s
+    )
 
 
 def _children_cpu_s() -> float:

@@ -83,6 +83,15 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return total
 
 
+def count_wake_ups(pids: Iterable[int]) -> int:
+    """Return how often the running threads of the processes have gone to sleep, each of which takes a wake-up."""
+    total = 0
+    for status in (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/status")):
+        with contextlib.suppress(OSError):  # the thread has exited
+            total += int(status.read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0])
+    return total
+
+
 def busy_cores(pids: Sequence[int], seconds: float) -> float:
     """Wait for `seconds` and return the average number of cores that the processes used."""
     begin, before = time.monotonic(), cpu_seconds(pids)

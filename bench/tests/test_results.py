@@ -50,6 +50,11 @@ def test_cpu_is_per_million_messages() -> None:
     }
 
 
+def test_wake_ups_are_per_operation_and_shown_for_both_servers() -> None:
+    ours, theirs = (side(extract_metrics({**FLOW_RUN, "server_wake_ups": count})) for count in (6_000_000, 1_000_000))
+    assert "wake-ups 3.00 / 0.50" in format_row(build_row(case("request-1x1-16"), ours=ours, theirs=theirs))
+
+
 def test_zero_messages_does_not_divide_by_zero() -> None:
     assert extract_metrics({**FLOW_RUN, "messages": 0})["cpu_s_per_million"] == 1e6
 

@@ -26,6 +26,21 @@ fn process_cpu_seconds(pid: u32) -> io::Result<f64> {
     Ok(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }
 
+/// Returns how often the threads of the processes have gone to sleep, each of which takes a wake-up. A thread that has
+/// exited no longer counts.
+pub fn wake_ups(pids: &[u32]) -> Result<u64> {
+    let mut count = 0;
+    for pid in pids {
+        let threads =
+            fs::read_dir(format!("/proc/{pid}/task")).map_err(Failure::io("listing threads of the server"))?;
+        for status in threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("status")).ok()) {
+            count += parse_sleeps(&status)
+                .ok_or_else(|| Failure::Protocol(format!("/proc/{pid}/task holds no context switches")))?;
+        }
+    }
+    Ok(count)
+}
+
 /// Returns the machine's busy CPU seconds, including kernel and steal time.
 pub fn machine_cpu_seconds() -> Result<f64> {
     let text = fs::read_to_string("/proc/stat").map_err(Failure::io("reading CPU time of the machine"))?;
@@ -100,6 +115,10 @@ fn parse_busy_ticks(text: &str) -> Option<u64> {
     Some(user + nice + system + irq + softirq + steal)
 }
 
+fn parse_sleeps(status: &str) -> Option<u64> {
+    status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok())
+}
+
 fn parse_resident_pages(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().nth(1)?.parse().ok()
 }
@@ -107,6 +126,13 @@ fn parse_resident_pages(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn preemptions_are_no_wake_ups() {
+        assert_eq!(parse_sleeps("nonvoluntary_ctxt_switches:\t9\nvoluntary_ctxt_switches:\t4\n"), Some(4));
+        std::thread::sleep(std::time::Duration::from_millis(1));
+        assert!(wake_ups(&[std::process::id()]).unwrap() > 0);
+    }
 
     #[test]
     fn busy_ticks_exclude_idle() {

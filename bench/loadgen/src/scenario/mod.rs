@@ -41,9 +41,10 @@ pub fn add_latencies(report: &mut Report, elapsed: Duration, latencies: &Histogr
         .count("lost", 0);
 }
 
-/// Measures the CPU time of the server, the generator and all other processes.
+/// Measures the CPU time of the server, the generator and all other processes, and the server's wake-ups.
 pub struct CpuMeter<'a> {
     pids: &'a [u32],
+    wake_ups: u64,
     server: f64,
     generator: f64,
     machine: f64,
@@ -54,6 +55,7 @@ impl<'a> CpuMeter<'a> {
     pub fn start(pids: &'a [u32]) -> Result<Self> {
         Ok(CpuMeter {
             pids,
+            wake_ups: process::wake_ups(pids)?,
             server: process::cpu_seconds(pids)?,
             generator: process::own_cpu_seconds(),
             machine: process::machine_cpu_seconds()?,
@@ -67,6 +69,7 @@ impl<'a> CpuMeter<'a> {
         let machine = process::machine_cpu_seconds()? - self.machine;
         report
             .number("server_cpu_s", server)
+            .count("server_wake_ups", process::wake_ups(self.pids)?.saturating_sub(self.wake_ups))
             .number("generator_cpu_s", generator)
             .number("others_cpu_s", (machine - server - generator).max(0.0));
         Ok(())
