@@ -254,6 +254,7 @@ impl GroupReplay {
         let mut entries = RaftLog::new(compacted, compacted_term).with_term_ends(term_ends);
         let last = self.slots.last_key_value().map_or(compacted, |(index, _)| *index).max(stable);
         let mut lost: Option<(u64, u64)> = None;
+        let first_placeholder = (compacted + 1..=last).find(|index| !self.slots.contains_key(index));
         for index in compacted + 1..=last {
             let slot = self.slots.remove(&index);
             if slot.is_none() {
@@ -280,19 +281,25 @@ impl GroupReplay {
         (replica.vote, replica.durability.is_marked) = (vote.into(), is_marked);
         (replica.serial, replica.stable_serial) = (self.serial, self.serial);
         replica.hard_state_dirty = corrupt;
+        replica.first_placeholder = first_placeholder.filter(|index| *index <= replica.log.last_index());
         RecoveredReplica { replica, corrupt: corrupt && !alone }
     }
 }
 
 /// What the caller needs to act on damage to the WAL, or to the only copy of a group (ADR-0047).
 impl<F: WalFiles> MultiRaft<F> {
-    /// Gives a new peer ID to each sole voter that may have lost its newest records. They may have added members, so it
-    /// resumes only through a quorum recovery. Call after `open`. Returns whether the WAL is damaged at all.
+    /// Gives a new peer ID to each sole voter that may have lost records after its latest configuration. They may have
+    /// added members, so it resumes only through a quorum recovery. Call after `open`. Returns whether the WAL is damaged.
     pub fn distrust_damaged_sole_voters(&mut self, now_ns: u64) -> bool {
         for notice in std::mem::take(&mut self.notices) {
-            match notice {
-                Notice::EntriesLost { group, last: UNKNOWN_END, .. } => self.renew_peer_id(group, now_ns),
-                notice => self.notices.push(notice),
+            if let Notice::EntriesLost { group, last, .. } = notice {
+                let configured = self.replicas.get(&group).and_then(|replica| replica.members.last());
+                if configured.is_some_and(|(index, members)| *index < last && !members.voters.is_empty()) {
+                    self.renew_peer_id(group, now_ns);
+                }
+            }
+            if !matches!(notice, Notice::EntriesLost { last: UNKNOWN_END, .. }) {
+                self.notices.push(notice);
             }
         }
         self.notices.iter().any(|notice| matches!(notice, Notice::Corrupt { .. } | Notice::Quarantined { .. }))

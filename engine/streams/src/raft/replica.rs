@@ -126,6 +126,8 @@ pub struct Replica {
     pub hard_state_dirty: bool,
     /// Compacted index as last written to the WAL. It is beyond `compacted` only from a reset until the next write.
     pub persisted_compacted: u64,
+    /// The first entry that a damaged WAL has lacked. Only a sole voter may keep the entries from there on.
+    pub first_placeholder: Option<u64>,
     pub durability: Durability,
     pub state: RaftState,
     /// The stream is open.
@@ -175,6 +177,7 @@ impl Replica {
             stable_serial: 0,
             hard_state_dirty: true,
             persisted_compacted: compacted,
+            first_placeholder: None,
             durability: Durability::default(),
             state: RaftState::Follower(None),
             started: false,
@@ -422,6 +425,10 @@ impl Replica {
     }
 
     fn handle_append(&mut self, from: PeerId, append: Append, ctx: &mut Context<'_>) {
+        if let Some(index) = self.first_placeholder.take().filter(|index| *index <= self.log.last_index()) {
+            // A later entry would match the leader's, and so pass the placeholders off as its entries.
+            self.truncate(index);
+        }
         if append.matched > self.log.last_index() {
             return self.fence(ctx);
         }

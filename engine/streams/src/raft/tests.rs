@@ -542,6 +542,47 @@ fn replica_recovers_from_any_wal_bit_flip() {
     }
 }
 
+/// Without the entries that added the others, the first voter's log looks like that of a group that never had more.
+#[test]
+fn first_voter_that_loses_its_membership_changes_follows_the_others() {
+    for has_lost_tail in [false, true] {
+        let (mut cluster, files) = (Cluster::new(3), MemoryFiles::default());
+        let restart = |cluster: &mut Cluster| {
+            let now_ns = cluster.now_ns;
+            let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(3, now_ns), now_ns).unwrap();
+            raft.distrust_damaged_sole_voters(now_ns);
+            raft.join(7, &[1, 2, 3], now_ns);
+            raft.assign(7, &[1, 2, 3]);
+            raft.start(7, 0, now_ns);
+            (cluster.nodes[2], cluster.outputs[2]) = (raft, Ready::default());
+            cluster.run(5000);
+        };
+        cluster.nodes[2] = MultiRaft::open(files.clone(), RaftConfig::new(3, 3), MS).unwrap().0;
+        let first_voter = cluster.nodes[2].peer_id();
+        cluster.nodes[2].create(7, &[first_voter], MS);
+        (0..2).for_each(|node| cluster.nodes[node].join(7, &[3], MS));
+        cluster.run(500);
+        cluster.nodes[2].change_members(7, 1, &[1, 2, 3], cluster.now_ns).unwrap();
+        cluster.run(2000);
+        cluster.commit(7, b"early");
+        let first_segment = cluster.nodes[2].newest_segment().unwrap();
+        restart(&mut cluster);
+        cluster.commit(7, b"late");
+        files.modify(first_segment, |content| content[PREAMBLE_BYTES..].fill(1));
+        if has_lost_tail {
+            cluster.commit(7, b"last");
+            files.modify(cluster.nodes[2].newest_segment().unwrap(), |content| {
+                let at = content.windows(4).rposition(|bytes| bytes == b"last").unwrap();
+                content[at..].fill(1);
+            });
+        }
+        restart(&mut cluster);
+        let leaders = cluster.nodes.iter().filter(|node| node.role(7) == Some(Role::Leader)).count();
+        let delivered: Vec<&[u8]> = cluster.outputs[2].committed.iter().map(|entry| &entry.data[..]).collect();
+        assert_eq!((leaders, delivered.get(..2)), (1, Some(&[&b"early"[..], b"late"][..])), "{has_lost_tail}");
+    }
+}
+
 #[test]
 fn single_replica_loses_at_most_the_corrupt_entry() {
     for at in (0..).step_by(3) {
