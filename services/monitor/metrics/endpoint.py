@@ -13,6 +13,7 @@ from starlette.requests import Request
 
 from services.monitor.system.client import (
     ALL_SERVERS,
+    LOCAL_TIMEOUT_S,
     NOT_FOUND,
     UNAVAILABLE,
     NoSuchServerError,
@@ -58,6 +59,9 @@ OPTIONAL_VIEWS: Final[Mapping[str, Mapping[str, Any]]] = {
     "nodez": {},
 }
 """Fallbacks for responses that are unavailable while the JetStream role is down, or that nats-server does not provide."""
+_JETSTREAM_VIEWS: Final = ("jsz", "groupz")
+HEALTH_TIMEOUT_S: Final = 7.0
+"""A JetStream role that takes longer is not asked for more, so that a scrape ends within Prometheus' default of 10 s."""
 ACCOUNTS_MAX: Final = 256
 """Maximum number of accounts to fetch details for. Each takes a separate request."""
 
@@ -132,7 +136,13 @@ class MetricsEndpoint:
         return HttpResponse(200, *exposition.encode_metrics(collector.collect(views, accounts), use_openmetrics=False))
 
     async def _fetch_views(self, names: Iterable[str], server: str, options: _OptionsByView) -> dict[str, Any]:
-        return {name: await self._fetch_view(name, server, options.get(name, {})) for name in names}
+        views: dict[str, Any] = {}
+        for name in names:
+            if name in _JETSTREAM_VIEWS and views["healthz"] is OPTIONAL_VIEWS["healthz"]:
+                views[name] = OPTIONAL_VIEWS[name]
+            else:
+                views[name] = await self._fetch_view(name, server, options.get(name, {}))
+        return views
 
     async def _fetch_view(self, name: str, server: str, options: Mapping[str, Any]) -> Any:
         from services.monitor.metrics.shapes import VIEW_SHAPES
@@ -145,5 +155,8 @@ class MetricsEndpoint:
         return reply.data
 
     async def _query(self, name: str, server: str, options: Mapping[str, Any], shape: Shape) -> ServerReply:
-        [reply] = await self._servers.query(name.upper(), options, server=server, shape=shape)
+        timeout_s = HEALTH_TIMEOUT_S if name == "healthz" else LOCAL_TIMEOUT_S
+        [reply] = await self._servers.query(
+            name.upper(), options, server=server, shape=shape, local_timeout_s=timeout_s
+        )
         return reply

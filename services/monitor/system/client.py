@@ -119,6 +119,7 @@ class ServerQueryClient:
         *,
         server: str = "",
         shape: Shape | None = None,
+        local_timeout_s: float = LOCAL_TIMEOUT_S,
     ) -> list[ServerReply]:
         """Send a system request such as VARZ or CONNZ with the given options.
 
@@ -128,7 +129,7 @@ class ServerQueryClient:
         """
         body = {name: value for name, value in (options or {}).items() if value}
         if server in ("", self.local.id, self.local.name):
-            return [await self.query_one(request_name, body, self.local, shape)]
+            return [await self.query_one(request_name, body, self.local, shape, local_timeout_s=local_timeout_s)]
         servers = await self.list_servers()
         if server == ALL_SERVERS:
             return await self._query_all(request_name, body, servers, shape)
@@ -144,7 +145,13 @@ class ServerQueryClient:
         return convert(reply.data or {}, KnownServers).with_local(self.local)
 
     async def query_one(
-        self, request_name: str, body: Mapping[str, Any], target: ServerRef, shape: Shape | None = None
+        self,
+        request_name: str,
+        body: Mapping[str, Any],
+        target: ServerRef,
+        shape: Shape | None = None,
+        *,
+        local_timeout_s: float = LOCAL_TIMEOUT_S,
     ) -> ServerReply:
         """Send a request to one server whose ID is known."""
         if request_name in _BROADCAST_ONLY_SUBJECTS:
@@ -155,7 +162,7 @@ class ServerQueryClient:
             )[0]
         if not is_valid_literal_subject(target.id):  # the ID comes from another server's message
             return ServerReply(server=target, error="the server has an invalid ID", code=BAD_GATEWAY)
-        timeout_s = LOCAL_TIMEOUT_S if target == self.local else REMOTE_TIMEOUT_S
+        timeout_s = local_timeout_s if target == self.local else REMOTE_TIMEOUT_S
         try:
             subject = f"$SYS.REQ.SERVER.{target.id}.{request_name}"
             may_be_dropped = request_name in _JETSTREAM_READS and target == self.local

@@ -41,8 +41,18 @@ class FakeRouterLink:
         on_reply(await self.request(subject, body, timeout_s=timeout_s))
 
 
-def scrape(query: str = "") -> str:
-    metrics = MetricsEndpoint(ServerQueryClient(FakeRouterLink(), IDENTITY), requests={}, processes=tuple)
+class HungLink(FakeRouterLink):
+    """Checks the requests to a JetStream role that does not answer."""
+
+    async def request(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
+        if subject.endswith("HEALTHZ"):
+            assert timeout_s < 10, "Prometheus has given up by then"
+        assert not subject.endswith(("JSZ", "GROUPZ")), "each further request would take its whole timeout"
+        return await super().request(subject, body, timeout_s=timeout_s)
+
+
+def scrape(query: str = "", link: type[FakeRouterLink] = FakeRouterLink) -> str:
+    metrics = MetricsEndpoint(ServerQueryClient(link(), IDENTITY), requests={}, processes=tuple)
     scope = {"type": "http", "method": "GET", "path": "/metrics", "query_string": query.encode(), "headers": []}
     response: HttpResponse = asyncio.run(metrics.serve(Request(scope)))
     assert response.status == 200, response.body
@@ -53,6 +63,11 @@ def test_native_metrics_with_jetstream_down() -> None:
     text = scrape()
     assert "\nnatsfleet_healthy 0.0\n" in text and "\nnatsfleet_connections 1.0\n" in text
     assert "natsfleet_jetstream_" not in text
+
+
+def test_scrape_waits_only_once_for_a_hung_jetstream_role() -> None:
+    assert "\nnatsfleet_healthy 0.0\n" in scrape(link=HungLink)
+    assert "gnatsd_healthz_status{" in scrape("names=exporter", HungLink)
 
 
 def test_exporter_metrics_with_jetstream_down() -> None:
