@@ -9,6 +9,9 @@ use natsfleet_streams::stream::{ApiError, Storage};
 
 /// More than one block, which a stream at its limits frees and allocates in turn.
 const SHRUNK_BYTES_MIN: u64 = 12 << 20;
+/// About what an empty stream and a consumer take in the engine and the control plane together.
+const STREAM_BYTES: u64 = 16 << 10;
+const CONSUMER_BYTES: u64 = 6 << 10;
 
 #[derive(Debug, Default)]
 struct Footprint {
@@ -36,9 +39,10 @@ impl MemoryBudget {
         self.bytes_max = bytes_max;
     }
 
-    /// Records what a stream takes now.
-    pub(crate) fn record(&mut self, group: u32, storage: Storage, bytes: u64) {
+    /// Records what a stream's contents take now, and how many consumers it has.
+    pub(crate) fn record(&mut self, group: u32, storage: Storage, bytes: u64, consumers: u64) {
         let limited_bytes = if storage == Storage::Memory { bytes } else { 0 };
+        let bytes = bytes + STREAM_BYTES + consumers * CONSUMER_BYTES;
         let before = self.footprints.insert(group, Footprint { bytes, limited_bytes });
         self.replace(before, Footprint { bytes, limited_bytes });
     }
@@ -95,13 +99,24 @@ mod tests {
         let mut fits = |budget: &mut MemoryBudget, bytes| budget.check(bytes, |_| warnings += 1).is_none();
         [(1, 500), (2, 100), (2, 450)]
             .into_iter()
-            .for_each(|(group, bytes)| budget.record(group, Storage::Memory, bytes));
-        budget.record(3, Storage::File, 5000);
+            .for_each(|(group, bytes)| budget.record(group, Storage::Memory, bytes, 0));
+        budget.record(3, Storage::File, 5000, 0);
         assert!(fits(&mut budget, 1 << 40));
         budget.set_limit(Some(1000));
         assert_eq!([50, 51, 51].map(|bytes| fits(&mut budget, bytes)), [true, false, false]);
-        budget.record(1, Storage::Memory, 0);
+        budget.record(1, Storage::Memory, 0, 0);
         assert_eq!([550, 551].map(|bytes| fits(&mut budget, bytes)), [true, false]);
         assert_eq!(warnings, 2);
+    }
+
+    #[test]
+    fn many_empty_streams_or_consumers_are_worth_returning() {
+        for (streams, consumers) in [(1000, 0), (1, 4000)] {
+            let mut budget = MemoryBudget::default();
+            (0..streams).for_each(|group| budget.record(group, Storage::File, 0, consumers));
+            assert!(!budget.take_shrunk());
+            (0..streams).for_each(|group| budget.forget(group));
+            assert!(budget.take_shrunk());
+        }
     }
 }

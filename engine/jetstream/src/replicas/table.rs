@@ -321,7 +321,7 @@ impl Replicas {
                 Some(StreamUsage { account, replicas, storage, bytes, consumers }),
                 replica.is_leader(),
             );
-            self.memory.record(group, storage, replica.stream().footprint_bytes());
+            self.memory.record(group, storage, replica.stream().footprint_bytes(), consumers);
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
             if replica.stream().needs_repair() && self.repairing.insert(group) {
                 self.wanted_jobs.push(WantedJob::Repair(group));
