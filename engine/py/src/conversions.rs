@@ -601,7 +601,7 @@ impl FromPy for operations::Operation {
         "Excuse" => fields!(value, Self::Excuse { group, change_id, seats }),
         "ChangeMembers" => fields!(value, Self::ChangeMembers { group, change_id, nodes }),
         "TransferLeadership" => fields!(value, Self::TransferLeadership { group, node }),
-        "CompleteTransfer" => fields!(value, Self::CompleteTransfer { group, forwards_pulls }),
+        "CompleteTransfer" => fields!(value, Self::CompleteTransfer { group, forwards_pulls, offline }),
         "ForwardGets" => fields!(value, Self::ForwardGets { group, account }),
         "ConfirmLeadership" => fields!(value, Self::ConfirmLeadership { group }),
         "Rescue" => fields!(value, Self::Rescue { group, quorum, for_ns }),

@@ -78,6 +78,10 @@ class LeaderTracker:
             for group in self._leaders:
                 self._signals.notify(group)
 
+    def list_offline(self) -> list[int]:
+        """Return the nodes that are marked as unreachable."""
+        return sorted(self._offline)
+
     def leader_of(self, group: int) -> int:
         """Return the ID of the group's leader, or 0 if none is known or it is unreachable."""
         leader = self._leaders.get(group, (0, 0))[0]

@@ -134,7 +134,7 @@ class LeaderTransfers:
                 await self._wait_requests(group)
             await trio.lowlevel.checkpoint_if_cancelled()
             self._leaders.begin_transfer(group)
-            completion = CompleteTransfer(group, forwards_pulls=was_claimed)
+            completion = CompleteTransfer(group, forwards_pulls=was_claimed, offline=self._leaders.list_offline())
             self._store.operate_nowait(completion)
             # The end of the transfer cancels both waits. The stream worker limits its own wait for the flush.
             await transfer.settled.wait()

@@ -246,11 +246,13 @@ class TransferLeadership(Operation[None], frozen=True):
 
 class CompleteTransfer(Operation[None], frozen=True):
     """Continues a transfer after the group's input has stopped, or its output was flushed. With `forwards_pulls`, the
-    group's claims are suspended, and its open pull requests go to the next leader.
+    group's claims are suspended, and its open pull requests go to the next leader. The routes or the processes of the
+    `offline` nodes have ended, which Raft notices only after an election timeout.
     """
 
     group: int
     forwards_pulls: bool
+    offline: Sequence[int]
 
 
 class ForwardGets(Operation[None], frozen=True):

@@ -134,3 +134,21 @@ async def test_node_that_was_paused_follows_a_leader_that_has_restarted_meanwhil
             cluster.resume("n2")
             await pace(1, why="n2 works through the events that have piled up")
             assert await is_healthy()
+
+
+@pytest.mark.parametrize("dead", ["n2", "n3"])
+@pytest.mark.parametrize(("fault", "delay_s"), [("kill", 0.05), ("pause", 0.5)])
+@simulated
+async def test_step_down_passes_over_a_follower_that_has_just_failed(dead, fault, delay_s):
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream("S", subjects=["S"], num_replicas=3)
+        await cluster.transfer_leadership("S", to="n1", via="n1")
+        await cluster.wait_caught_up("S", via="n1")
+        if fault == "kill":
+            await cluster.kill(dead)
+        else:
+            cluster.servers[dead].roles[JETSTREAM_ROLE].process.pause()
+        await pace(delay_s, why="the follower stays silent, for less than an election timeout")
+        await js.api("STREAM.LEADER.STEPDOWN.S")
+        assert (await js.publish("S"))["seq"] == 1
+        assert (await cluster.cluster_info("S", via="n1"))["leader"] not in ("n1", dead)

@@ -74,10 +74,12 @@ pub enum Operation {
         node: u32,
     },
     /// Continues a transfer after the group's input has stopped, or its output was flushed. With `forwards_pulls`, the
-    /// group's claims are suspended, and its open pull requests go to the next leader.
+    /// group's claims are suspended, and its open pull requests go to the next leader. The routes or the processes of the
+    /// `offline` nodes have ended, which Raft notices only after an election timeout.
     CompleteTransfer {
         group: u32,
         forwards_pulls: bool,
+        offline: Vec<u32>,
     },
     /// With an `account`, has the direct gets that this node can no longer answer forwarded to the group's leader, even after
     /// the replica's removal. Without one, ends that.

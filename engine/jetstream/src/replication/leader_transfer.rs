@@ -18,11 +18,14 @@ use crate::storage::wal::Raft;
 const PREPARE_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long it waits for the accepted entries to be applied, then for the flush, and how long Raft attempts the transfer.
 const STEP_TIMEOUT_NS: u64 = 1_000_000_000;
+/// A node that has been silent for this long has missed a heartbeat.
+const SILENT_NS: u64 = 300_000_000;
 
 /// The control plane has stopped a group's input, or flushed its output.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct Prepared {
     pub forwards_pulls: bool,
+    pub offline: Vec<u32>,
 }
 
 /// A leadership transfer in progress.
@@ -39,14 +42,17 @@ pub(crate) struct LeaderTransfers {
     events: Arc<EventQueue>,
 }
 
-fn pick_transferee(raft: &Raft, group: u32, node: u32, now_ns: u64) -> Option<PeerId> {
+fn pick_transferee(raft: &Raft, group: u32, node: u32, offline: &[u32], now_ns: u64) -> Option<PeerId> {
     let RaftStatus { me, voters, followers, .. } = raft.status(group, now_ns)?;
     let eligible = followers.iter().filter(|follower| follower.alive && voters.contains(&follower.peer));
     let candidates = eligible.filter(|follower| node == 0 || follower.peer.node == node);
     // Among equals the next node in a cycle wins, so that repeated step-downs reach every replica.
     let distance = |peer: PeerId| peer.node.wrapping_sub(me.node);
+    let may_be_down = |node| offline.contains(&node) || now_ns > raft.last_contact_ns(node) + SILENT_NS;
     candidates
-        .min_by_key(|follower| (follower.is_full, follower.lag, distance(follower.peer)))
+        .min_by_key(|follower| {
+            (may_be_down(follower.peer.node), follower.is_full, follower.lag, distance(follower.peer))
+        })
         .map(|follower| follower.peer)
 }
 
@@ -65,7 +71,8 @@ impl LeaderTransfers {
             running.node = if transfer.node == 0 { running.node } else { transfer.node };
             return false;
         }
-        if raft.role(group) != Some(Role::Leader) || pick_transferee(raft, group, transfer.node, now_ns).is_none() {
+        if raft.role(group) != Some(Role::Leader) || pick_transferee(raft, group, transfer.node, &[], now_ns).is_none()
+        {
             return false;
         }
         self.transfers.insert(group, transfer);
@@ -105,7 +112,8 @@ async fn transfer(job: Job<impl HasPart<LeaderTransfers>>, group: u32, node: u32
         return;
     }
     job.with_part(|transfers, _, replicas| transfers.set_active(replicas, group, true));
-    if let Some(Prepared { forwards_pulls }) = await_control_plane(&job, group, PREPARE_TIMEOUT_NS).await {
+    let prepared = await_control_plane(&job, group, PREPARE_TIMEOUT_NS).await;
+    if let Some(Prepared { forwards_pulls, .. }) = prepared {
         job.with_streams(|_, replicas| replicas.update(group, |stream, _| stream.set_forwarding_pulls(forwards_pulls)));
         if settle(&job, group).await && job.with_streams(|_, replicas| republishes(replicas, group)) {
             job.with_part(|transfers, _, replicas| {
@@ -118,7 +126,11 @@ async fn transfer(job: Job<impl HasPart<LeaderTransfers>>, group: u32, node: u32
     // Raft accepts no proposal after this.
     job.wait(Event::Commit).await;
     let is_started = job.with_part(|transfers, raft, _| {
-        transfers.transfers.get(&group).is_some_and(|transfer| hand_over(raft, group, transfer.node, job.now_ns()))
+        let offline = prepared.as_ref().map_or(&[][..], |prepared| &prepared.offline);
+        transfers
+            .transfers
+            .get(&group)
+            .is_some_and(|transfer| hand_over(raft, group, transfer.node, offline, job.now_ns()))
     });
     if is_started {
         job.sleep(STEP_TIMEOUT_NS).await;
@@ -171,8 +183,8 @@ fn republishes(replicas: &Replicas, group: u32) -> bool {
 }
 
 /// Returns false if Raft cannot transfer the leadership.
-fn hand_over(raft: &mut Raft, group: u32, node: u32, now_ns: u64) -> bool {
+fn hand_over(raft: &mut Raft, group: u32, node: u32, offline: &[u32], now_ns: u64) -> bool {
     raft.release_leaving_leader(group, now_ns)
-        || pick_transferee(raft, group, node, now_ns)
+        || pick_transferee(raft, group, node, offline, now_ns)
             .is_some_and(|to| raft.transfer_leadership(group, to, now_ns).is_ok())
 }

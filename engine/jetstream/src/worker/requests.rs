@@ -145,8 +145,8 @@ impl StreamWorker {
                 self.membership.request(&mut self.raft, group, change_id, nodes, self.clock.elapsed_ns())
             }
             Operation::TransferLeadership { group, node } => leader_transfer::start(self, group, node),
-            Operation::CompleteTransfer { group, forwards_pulls } => {
-                leader_transfer::proceed(self, group, Prepared { forwards_pulls })
+            Operation::CompleteTransfer { group, forwards_pulls, offline } => {
+                leader_transfer::proceed(self, group, Prepared { forwards_pulls, offline })
             }
             Operation::ForwardGets { group, account } => self.direct_gets.set_forwarding(group, account),
             Operation::ConfirmLeadership { group } => {

@@ -232,7 +232,7 @@ impl Cluster {
             for event in member.outbox.take(usize::MAX) {
                 // The control plane would first stop the group's input.
                 if let StreamEvent::TransferChanged { group, is_active: true } = event {
-                    worker.submit(Operation::CompleteTransfer { group, forwards_pulls: false }, 0);
+                    worker.submit(Operation::CompleteTransfer { group, forwards_pulls: false, offline: Vec::new() }, 0);
                 }
                 member.events.push(event);
             }

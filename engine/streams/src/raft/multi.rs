@@ -554,6 +554,11 @@ impl<F: WalFiles> MultiRaft<F> {
         peers.map(|peer| peer.node).filter(|&node| node != self.settings.node)
     }
 
+    /// Returns when another node's last packet arrived, or 0 if none has.
+    pub fn last_contact_ns(&self, node: u32) -> u64 {
+        self.nodes.last_contact_ns(node)
+    }
+
     /// Returns the groups that have had input since the last `ready`.
     pub fn changed_groups(&self) -> &[GroupId] {
         &self.dirty

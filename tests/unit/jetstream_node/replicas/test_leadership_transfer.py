@@ -40,7 +40,7 @@ async def begin_transfer(nursery, *, is_claimed: bool = True, wait_requests=None
 async def test_input_stops_before_the_transfer_and_resumes_if_it_fails(nursery, autojump_clock, is_claimed, delay_s):
     transfers, leaders, parts = await begin_transfer(nursery, is_claimed=is_claimed)
     await pace(delay_s + 0.001, why="the grace for acks ends")
-    completion = call.store.operate_nowait(CompleteTransfer(GROUP, forwards_pulls=is_claimed))
+    completion = call.store.operate_nowait(CompleteTransfer(GROUP, forwards_pulls=is_claimed, offline=[]))
     confirmation = call.store.operate(ConfirmLeadership(GROUP))
     assert parts.mock_calls == [call.claims.suspend(GROUP), call.lifecycle.drain(GROUP), confirmation, completion]
     assert not leaders.is_serving_leader(GROUP)
