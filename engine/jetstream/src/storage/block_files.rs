@@ -254,10 +254,23 @@ impl BlockFiles {
                 if error.kind() != io::ErrorKind::StorageFull || !may_overwrite {
                     return Err(error);
                 }
-                options.truncate(false).open(&path).and_then(put)?;
+                let before = if_found(fs::read(&path))?;
+                let overwritten = options.truncate(false).open(&path).and_then(put);
+                overwritten.inspect_err(|_| self.undo_overwrite(&path, before))?;
             }
         }
         self.sync_name(name)
+    }
+
+    /// Puts back what a file held, which needs no new space. The file checks would report a partial file as damage.
+    fn undo_overwrite(&self, path: &Path, before: Option<Vec<u8>>) {
+        let Some(bytes) = before else { return self.failures.remove_file(path) };
+        // If this fails too, the file checks do report it.
+        let _undone = OpenOptions::new().write(true).open(path).and_then(|file| {
+            file.ftruncate(bytes.len() as u64)?;
+            file.pwrite_all(&bytes, 0)?;
+            file.fdatasync()
+        });
     }
 
     /// Makes the name of a file durable, unless the state file of the same checkpoint will.
