@@ -24,7 +24,7 @@ async def test_replicas_that_are_not_open_are_not_reported_as_stalled(autojump_c
     lines = []
     streams = {UNREPLICATED: register("R1", 1), UNOPENED: register("LATE", 1, 2), STALLED: register("S", 1, 2)}
     reporter = IncidentReporter(
-        SimpleNamespace(operate=inspect),
+        SimpleNamespace(operate=inspect, poll=inspect),
         SimpleNamespace(by_group=streams),
         SimpleNamespace(is_online=bool, local=SimpleNamespace(node_id=1)),
         SimpleNamespace(cluster_info=cluster_info),
