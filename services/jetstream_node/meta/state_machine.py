@@ -364,7 +364,7 @@ class MetaStateMachine:
 
 
 class SnapshotReader:
-    """Decodes a snapshot in steps, because thousands of streams take seconds. Every method may raise ValueError."""
+    """Decodes a snapshot in steps, because the work grows with its streams. Every method may raise ValueError."""
 
     def __init__(self, text: str) -> None:
         self.text: Final = text
