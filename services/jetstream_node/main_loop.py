@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, assert_never
+from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 from msgspec.structs import replace
@@ -52,9 +52,14 @@ from services.shared.process.control import (
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
 from services.shared.process.stall_detector import StallDetector, StepCount
+from services.shared.role_link.dialer import LinkDialer
+from services.shared.role_link.info import is_link
 from services.shared.system.server_info import server_info
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP
+
+if TYPE_CHECKING:
+    from services.jetstream_node.transport.raft_connections import RaftConnections
 
 EVENTS_MAX: Final = 64
 """Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
@@ -104,6 +109,7 @@ class JetStreamService:
             machine=core.meta.machine if operators.has_dynamic_resolver and not operators.is_full else None,
         )
         self._monitoring = build_monitoring(core, api, router, server_info(options, plan.identity), self._loading)
+        self._raft_connections: RaftConnections | None = None
         self._resolver: AccountRelay | None = None
         system = system_account(options)
         if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
@@ -171,6 +177,12 @@ class JetStreamService:
         core = self._core
         if not core.settings.standalone:
             nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.transfers)
+        if (cluster := self._plan.options.cluster) and not (core.settings.standalone or self._plan.is_separate):
+            from services.jetstream_node.transport.raft_connections import RaftConnections
+
+            engine, log = core.resources.engine, core.resources.log
+            self._raft_connections = RaftConnections(LinkDialer(self._plan, log), engine, cluster.tls, log)
+            nursery.start_soon(self._raft_connections.run, core.publisher.subjects.raft(core.leaders.local_id))
         if core.nodes.local.has_gateway and (system := core.publisher.system) is not None:
             subjects = core.publisher.subjects
             core.store.subscribe(
@@ -270,6 +282,8 @@ class JetStreamService:
         resources.log.debug_enabled, resources.log.trace_enabled = options.log.debug, options.log.trace
         if self._resolver is not None:
             self._resolver.options = options
+        if self._raft_connections is not None and options.cluster is not None:
+            self._raft_connections.tls = options.cluster.tls
         register_accounts(resources.engine, options, resources.numbers)
         update_accounts(accounts, options, resources.numbers)
         apply_account_limits(accounts.values(), resources.worker)
@@ -333,6 +347,8 @@ class JetStreamService:
                 self._core.interest.on_interest(watch, interested)
             case PeerInfoReceived(json=text):
                 self._on_router_info(text, nursery)
+            case ConnectionClosed(cid=cid) if self._raft_connections is not None and not is_link(cid):
+                self._raft_connections.on_closed(event)
             case ConnectionClosed(reason=reason, detail=detail):
                 self._router.on_closed(detail or reason.text)
             case SlowConsumer(text=text):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from enum import Enum
 
@@ -25,11 +25,24 @@ class FaultProxy:
     def __init__(self, target: int) -> None:
         self.port = 0
         self._target = target
+        self._is_recording = False
         self._blocked: BlockedDirection | None = None
         self._unblocked = trio.Event()
         self._unblocked.set()
         self._blackholed: set[trio.SocketStream] = set()
         self._open: set[trio.SocketStream] = set()
+        self._sent: dict[tuple[trio.SocketStream, trio.SocketStream], bytearray] = {}
+
+    def record(self) -> None:
+        """Keep what the dialers of new connections send."""
+        self._is_recording = True
+
+    def has_carried(self, text: bytes) -> bool:
+        return any(text in sent for sent in self._sent.values())
+
+    def blackhole(self, is_chosen: Callable[[bytearray], bool]) -> None:
+        """Silence some of the recorded connections forever. They are chosen by what their dialers have sent."""
+        self._blackholed.update(stream for ends, sent in self._sent.items() if is_chosen(sent) for stream in ends)
 
     def block(self, direction: BlockedDirection) -> None:
         """Hold back data and EOFs in the given direction."""
@@ -54,6 +67,8 @@ class FaultProxy:
         try:
             async with await trio.open_tcp_stream("127.0.0.1", self._target) as listener, dialer:
                 self._open |= {dialer, listener}
+                if self._is_recording:
+                    self._sent[dialer, listener] = bytearray()
                 try:
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._pump, dialer, listener, BlockedDirection.TO_LISTENER)
@@ -75,6 +90,7 @@ class FaultProxy:
                 if not data:
                     await sink.send_eof()
                     return
+                self._sent.get((source, sink), bytearray()).extend(data)
                 await sink.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             # A reset closes both directions.

@@ -14,6 +14,7 @@ import shutil
 import socket
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from types import SimpleNamespace
@@ -107,6 +108,17 @@ def replace_tcp(network: Network) -> None:
         return connection, network.find_dialer(name)
 
     trio.open_tcp_stream, socket.socket.accept = network.connect, accept
+
+
+def track_sockets(scheduler: Scheduler) -> None:
+    """Note the sockets of each process, so that its end can disconnect them."""
+    initialize = socket.socket.__init__
+
+    def track(opened: socket.socket, *arguments: Any, **options: Any) -> None:
+        initialize(opened, *arguments, **options)
+        scheduler.current.sockets.append(weakref.ref(opened))
+
+    socket.socket.__init__ = track
 
 
 def _forbid(name: str) -> Callable[..., NoReturn]:

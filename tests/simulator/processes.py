@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import math
+import socket
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -41,6 +44,7 @@ class Process:
         self.is_killed = False
         self.held: list[trio.lowlevel.Task] = []
         self.tasks: dict[trio.lowlevel.Task, None] = {}
+        self.sockets: list[weakref.ref[socket.socket]] = []
 
     def pause(self) -> None:
         self.is_paused = True
@@ -56,6 +60,10 @@ class Process:
     def kill(self) -> None:
         self.is_paused = self.is_killed = True
         MACHINES.kill(self.number)
+        for opened in filter(None, (reference() for reference in self.sockets)):
+            with suppress(OSError):  # It is closed or not connected.
+                if opened.type == socket.SOCK_STREAM and opened.getpeername() is not None:
+                    opened.shutdown(socket.SHUT_RDWR)
 
 
 class Scheduler(trio.abc.Instrument, trio.abc.Clock):

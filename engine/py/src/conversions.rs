@@ -54,6 +54,7 @@ impl FromPy for handover::ConnKind {
         "route" => Self::Route,
         "jetstream" => Self::JetStream,
         "router" => Self::Router,
+        "raft" => Self::Raft,
         "sibling" => Self::Sibling,
         "leaf_spoke" => Self::LeafSpoke,
         "leaf_hub" => Self::LeafHub,

@@ -1,4 +1,4 @@
-"""The role link to the router, which is the JetStream role's only connection."""
+"""The role link to the router, which carries all of the JetStream role's messages."""
 
 from __future__ import annotations
 

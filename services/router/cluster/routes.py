@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from services.router.config.advertise import split_host_port
 from services.router.config.compiler import (
     client_urls,
@@ -16,14 +14,15 @@ from services.shared.cluster.routes.local_server import LocalServer
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.identity.permissions import Permissions
-from services.shared.process.role_plan import CLUSTER_LISTENER, Identity
+from services.shared.process.role_plan import CLUSTER_LISTENER, RolePlan
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 
 def build_route_identity(
-    options: Options, cluster: ClusterOptions, *, identity: Identity, ports: Mapping[str, int], gateway_url: str = ""
+    options: Options, cluster: ClusterOptions, plan: RolePlan, *, gateway_url: str = ""
 ) -> LocalServer:
     """Build the server details for route INFO. `gateway_url` is this server's gateway address."""
+    identity, ports = plan.identity, plan.ports
     host, port = cluster.host, ports.get(CLUSTER_LISTENER, cluster.port)
     if cluster.advertise:
         host, port = split_host_port(cluster.advertise, default_port=port)
@@ -50,4 +49,5 @@ def build_route_identity(
         tls=cluster.tls is not None,
         permissions=cluster.permissions or Permissions(),
         has_jetstream=options.jetstream is not None,
+        accepts_raft=options.jetstream is not None and not plan.is_separate,
     )

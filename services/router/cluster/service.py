@@ -231,9 +231,7 @@ class ClusterService:
         from services.router.cluster.routes import build_route_identity
 
         url = "" if self._gateways is None else self._gateways.clusters.url
-        return build_route_identity(
-            self._config.options, cluster, identity=self._plan.identity, ports=self._plan.ports, gateway_url=url
-        )
+        return build_route_identity(self._config.options, cluster, self._plan, gateway_url=url)
 
     def _listener(self, name: str) -> socket.socket:
         return socket.socket(fileno=self._plan.sockets[name])

@@ -16,6 +16,7 @@ import trio
 
 from services.shared.engine.handover import ConnKind
 from services.shared.engine.native import ForwardingEngine
+from services.shared.net.raft_handover import RAFT_ROLE
 from services.shared.process.maintenance import LINK_ROLE
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE, RolePlan
 from services.shared.role_link.console import CONSOLE_ROLE
@@ -59,6 +60,8 @@ class RoleLinks:
         self.handlers: dict[ConnKind, LinkHandler] = {}
         self.on_console_login: Callable[[int], None] = os.close
         """Takes the descriptor of a link that is to become a client connection."""
+        self.on_raft_offer: Callable[[int], None] = os.close
+        """Takes the descriptor of a link on which the JetStream role waits for a Raft connection."""
 
     def start(self, nursery: trio.Nursery, *, fail: Callable[[str], None]) -> None:
         """Start accepting links. `fail` stops the router with a fatal error."""
@@ -91,6 +94,8 @@ class RoleLinks:
         for link in receive_links(rendezvous):
             if link.role == CONSOLE_ROLE:
                 self.on_console_login(link.fd)
+            elif link.role == RAFT_ROLE:
+                self.on_raft_offer(link.fd)
             else:
                 self._adopt(link.fd, link.role)
 

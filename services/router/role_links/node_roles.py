@@ -78,6 +78,7 @@ class NodeRoles:
     def watch_routes(self, cluster: RouteService) -> None:
         """Start reporting route changes to the JetStream role."""
         self._cluster = cluster
+        self.links.on_raft_offer = cluster.raft.add_offer
         cluster.on_routes = cluster.dialer.on_identified = self._routes_changed
 
     def watch_gateways(self, gateways: GatewayService) -> None:

@@ -47,6 +47,7 @@ ConnKind: TypeAlias = Literal[
     "route",
     "jetstream",
     "router",
+    "raft",
     "sibling",
     "leaf_spoke",
     "leaf_hub",
@@ -62,6 +63,7 @@ ConnKind: TypeAlias = Literal[
 - `route`: A route to another server in the cluster.
 - `jetstream`: In a router: the role link to the node's jetstream_node.
 - `router`: In a jetstream_node: the role link to the node's first router.
+- `raft`: In a jetstream_node: a Raft connection to another node's jetstream_node.
 - `sibling`: In a router: the role link to another router of the same node.
 - `leaf_spoke`: A leafnode whose hub is this server.
 - `leaf_hub`: A hub to which this server connects as a leafnode.

@@ -118,9 +118,9 @@ pub struct Conn {
 }
 
 impl Conn {
-    /// Whether this is either end of the link between a router and its jetstream_node.
+    /// Whether a jetstream_node is at one end of this connection.
     pub fn is_jetstream_link(&self) -> bool {
-        matches!(self.kind, ConnKind::JetStream | ConnKind::Router)
+        matches!(self.kind, ConnKind::JetStream | ConnKind::Router | ConnKind::Raft)
     }
 
     /// Whether the peer is a NATS or MQTT client.
@@ -131,7 +131,7 @@ impl Conn {
     /// Whether the peer exchanges claims and marks.
     #[inline]
     pub(crate) fn follows_claims(&self) -> bool {
-        self.admission.claims || self.is_jetstream_link()
+        self.admission.claims || matches!(self.kind, ConnKind::JetStream | ConnKind::Router)
     }
 
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {

@@ -194,7 +194,7 @@ impl Connections {
     pub(crate) fn send(&mut self, slot: u32, bytes: &[u8]) {
         let Some(kind) = self.slots.get(slot).filter(|conn| conn.mqtt.is_none()).map(|conn| conn.kind) else { return };
         self.queue_output(slot, bytes);
-        if self.settings.trace && !kind.is_role_link() {
+        if self.settings.trace && !kind.is_role_link() && kind != ConnKind::Raft {
             self.trace_out(slot, bytes);
         }
     }

@@ -18,6 +18,8 @@ const FIRST_PING_NS: u64 = 2_000_000_000;
 const FIRST_SERVER_PING_NS: u64 = 1_000_000_000;
 /// Recheck interval for a connection that is past its authentication timeout but is waiting for the control plane.
 const AUTH_RECHECK_NS: u64 = 100_000_000;
+/// A Raft connection without output is pinged only this often, which keeps it open in a firewall's tables.
+const IDLE_RAFT_PING_NS: u64 = 30_000_000_000;
 /// An RTT older than this is measured again even if the client is active.
 const RTT_AGE_MAX_NS: u64 = 3_600_000_000_000;
 
@@ -215,6 +217,20 @@ impl Connections {
         }
         conn.pings_out = 0;
         conn.delay.on_pong();
+        if conn.kind == ConnKind::Raft {
+            conn.ping_due_ns = now_ns + IDLE_RAFT_PING_NS;
+        }
+    }
+
+    /// Makes the next ping of a Raft connection due within one interval, because it has output.
+    #[inline]
+    pub(crate) fn resume_pings(&mut self, slot: u32, now_ns: u64) {
+        let Some(conn) = self.slots.get_mut(slot) else { return };
+        let due_ns = now_ns + conn.admission.ping_interval_ns;
+        if due_ns < conn.ping_due_ns {
+            conn.ping_due_ns = due_ns;
+            self.set_timer(slot, due_ns);
+        }
     }
 
     /// Pings a server, unless it has yet to answer the last such PING. This one does not count towards `ping_max`.

@@ -13,6 +13,7 @@ use crate::protocol::{ConnKind, Message};
 use crate::role_link::control::ClaimControl;
 use crate::role_link::supercluster::is_served_at_origin;
 use crate::role_link::trace::CONTROL_PREFIX;
+use crate::role_link::RaftConnections;
 use crate::subjects::subject;
 
 impl Engine {
@@ -30,6 +31,8 @@ impl Engine {
             headers: true,
         };
         let (dialect, is_rate_limited) = (conn.dialect(), conn.is_rate_limited());
+        let is_traceable = dialect != Dialect::RoleLink && conn.kind != ConnKind::Raft;
+        let is_traced = is_traceable && self.conns.settings().trace;
         if let Some(stopped) = self.require_connect(slot, buffer, base) {
             return stopped;
         }
@@ -47,7 +50,7 @@ impl Engine {
                     {
                         break;
                     }
-                    if self.conns.settings().trace && dialect != Dialect::RoleLink {
+                    if is_traced {
                         self.conns.trace_peer(slot, &frame, buffer.get(at..at + used).unwrap_or(&[]));
                     }
                     at += used;
@@ -82,6 +85,7 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let (cid, kind, leaf) = (conn.admission.cid, conn.kind, conn.kind.is_leaf());
         match frame {
+            _ if kind == ConnKind::Raft => self.handle_raft_frame(slot, frame, now_ns),
             Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
             Frame::Message(message) => {
                 match kind {
@@ -165,6 +169,19 @@ impl Engine {
                 );
             }
             Frame::Connect(_) | Frame::Account { .. } | Frame::Ignored => {}
+        }
+    }
+
+    fn handle_raft_frame(&mut self, slot: u32, frame: Frame<'_>, now_ns: u64) {
+        match frame {
+            Frame::Message(message) => {
+                RaftConnections::to_record(&message).inspect(|record| self.router.enqueue(0, record));
+            }
+            Frame::Subscribe { subject, .. } => self.router.raft_connections.add(slot, subject),
+            Frame::Ping => self.conns.handle_ping(slot),
+            Frame::Pong => self.conns.handle_pong(slot, now_ns),
+            Frame::Err(_) => self.close_now(slot, CloseReason::ClientClosed, None, ""),
+            _ => self.close_now(slot, CloseReason::ProtocolViolation, None, "an operation that is not for Raft"),
         }
     }
 

@@ -77,7 +77,7 @@ impl CountsByKind {
     pub(crate) fn increment(&mut self, kind: ConnKind) {
         match kind {
             ConnKind::Client => self.clients += 1,
-            ConnKind::Route => self.routes += 1,
+            ConnKind::Route | ConnKind::Raft => self.routes += 1,
             ConnKind::GatewayOut | ConnKind::GatewayIn => self.gateways += 1,
             ConnKind::LeafSpoke | ConnKind::LeafHub => self.leafnodes += 1,
             ConnKind::Internal

@@ -18,6 +18,8 @@ pub enum ConnKind {
     JetStream,
     /// In a jetstream_node: the role link to the node's first router.
     Router,
+    /// In a jetstream_node: a Raft connection to another node's jetstream_node.
+    Raft,
     /// In a router: the role link to another router of the same node.
     Sibling,
     /// A leafnode whose hub is this server.
@@ -36,7 +38,7 @@ impl ConnKind {
         match self {
             Self::Client => "client",
             Self::Internal | Self::Link | Self::Streams | Self::JetStream | Self::Router | Self::Sibling => "server",
-            Self::Route => "route",
+            Self::Route | Self::Raft => "route",
             Self::LeafSpoke | Self::LeafHub => "leafnode",
             Self::GatewayOut | Self::GatewayIn => "gateway",
         }

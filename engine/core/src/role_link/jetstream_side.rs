@@ -14,10 +14,13 @@ use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
 use crate::role_link::control::{group_of, Address, ClaimControl, Control};
+use crate::role_link::raft_connections::RaftConnections;
 use crate::role_link::stream_input::{
     Capacity, Intake, Record, Rejected, RejectionCause, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
 };
-use crate::role_link::stream_output::{decode_messages, MessageWriter, OutgoingMessage, FORWARD_ACCOUNT};
+use crate::role_link::stream_output::{
+    decode_messages, MessageWriter, OutgoingMessage, DIRECT_ACCOUNT, FORWARD_ACCOUNT,
+};
 use crate::role_link::trace::{TraceControl, REPORT_ACCOUNT};
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
 use crate::subjects::subject;
@@ -60,6 +63,7 @@ pub(crate) struct RouterLink {
     /// Input queued for the stream worker.
     intake: Intake,
     api: ApiGate,
+    pub(crate) raft_connections: RaftConnections,
     /// Set once this node claims its groups. The keys of all groups start alike.
     pub(crate) meta_key: Option<GroupKey>,
 }
@@ -162,6 +166,7 @@ impl RouterLink {
     }
 
     pub(crate) fn detach(&mut self, conns: &mut Connections, slot: u32) {
+        self.raft_connections.remove(slot);
         if self.slot.take_if(|current| *current == slot).is_none() {
             return;
         }
@@ -244,7 +249,15 @@ impl RouterLink {
             }
             let borrows = record.tail.len() >= BORROW_MIN;
             let borrow_at = borrows.then(|| record.tail.as_ptr() as usize - records.as_ptr() as usize);
-            if !self.queue_for_router(conns, accounts, &record, borrow_at, now_ns) && is_delivery(record.reply) {
+            if record.account == DIRECT_ACCOUNT {
+                let direct = self.raft_connections.find(record.subject);
+                direct.inspect(|&slot| conns.resume_pings(slot, now_ns));
+                let record = OutgoingMessage { account: record.watch as u32, watch: 0, ..record };
+                self.queue_message(conns, accounts, direct.or(self.slot), &record, borrow_at, now_ns);
+                continue;
+            }
+            if !self.queue_message(conns, accounts, self.slot, &record, borrow_at, now_ns) && is_delivery(record.reply)
+            {
                 self.notify_stream(group_of(record.watch), UNDELIVERED, b"", &record.watch.to_le_bytes());
             }
         }
@@ -268,19 +281,20 @@ impl RouterLink {
         writer.payload(|out| out.extend_from_slice(payload));
         drop(writer);
         let record = decode_messages(&buffer).next();
-        record.is_some_and(|record| self.queue_for_router(conns, accounts, &record, None, now_ns))
+        record.is_some_and(|record| self.queue_message(conns, accounts, self.slot, &record, None, now_ns))
     }
 
     #[inline]
-    fn queue_for_router(
+    fn queue_message(
         &mut self,
         conns: &mut Connections,
         accounts: &Accounts,
+        slot: Option<u32>,
         record: &OutgoingMessage<'_>,
         borrow_at: Option<usize>,
         now_ns: u64,
     ) -> bool {
-        let Some(slot) = self.slot else { return false };
+        let Some(slot) = slot else { return false };
         if record.subject.is_empty() || !is_one_argument(record.subject) || !is_one_argument(record.reply) {
             conns.report_drop(slot, "a message whose subject is empty or contains whitespace", now_ns);
             return false;

@@ -28,6 +28,8 @@ pub const SOURCED: u32 = 8;
 pub const DEAD_LETTER: u32 = 14;
 /// A Raft packet from another node. Its tag has no group.
 pub const PACKET: u32 = 7;
+/// The tag of a packet that has arrived on a Raft connection, and not through the routers.
+pub const DIRECT_PACKET: u32 = 1 << KIND_BITS | PACKET;
 /// Capacity reserved for Raft packets, without which queued publishes could not commit.
 pub const PACKET_RESERVE_BYTES: usize = 16 << 20;
 /// A consumer delivery had no receiver. The payload is its watch ID.

@@ -23,6 +23,10 @@ const PROBE_FLAG: u32 = 1 << 31;
 /// In place of an account: the message is for the next leader of a group. Its `watch` is the group and the account.
 pub(super) const FORWARD_ACCOUNT: u32 = PROBE_FLAG - 3;
 
+/// In place of an account: the message takes the Raft connection to its subject's node, if there is one. Its `watch` is the
+/// account in which the routers relay it otherwise.
+pub const DIRECT_ACCOUNT: u32 = PROBE_FLAG - 4;
+
 /// Starts a message that the router takes to the leader of a group, as soon as it has one.
 pub fn begin_forward(out: &mut Vec<u8>, account: u32, group: u32) -> MessageWriter<'_> {
     MessageWriter::begin(out, FORWARD_ACCOUNT, u64::from(group) << 32 | u64::from(account))

@@ -69,13 +69,13 @@ impl StreamWorker {
         self.replicas.has_changed |= !self.raft.changed_groups().is_empty();
         self.send_notes();
         self.raft.take_early_packets(now_ns, &mut ready.packets);
-        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, &mut ready);
+        self.send_packets(&mut ready, now_ns);
         // Send output that does not depend on the fsync first.
         self.replicas.flush_outgoing(&self.exchange);
         let is_enabled = self.has_payload_files && self.space.is_ample();
         self.raft.ready_with(now_ns, &mut ready, &mut BlockPlanner { replicas: &mut self.replicas, is_enabled });
         // Peers are waiting for acks of the entries just persisted.
-        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, &mut ready);
+        self.send_packets(&mut ready, now_ns);
         self.replicas.flush_outgoing(&self.exchange);
         let is_writing = self.raft.is_writing();
         if is_writing {
@@ -97,6 +97,11 @@ impl StreamWorker {
         self.handle_ready(&mut ready);
         self.space.on_applied(&mut self.raft, &self.replicas, &mut self.checkpoints, applied as u64);
         self.ready = ready;
+    }
+
+    fn send_packets(&mut self, ready: &mut Ready, now_ns: u64) {
+        let choose_path = |node, packet: &[u8]| self.raft.choose_path(node, packet, now_ns);
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, ready, choose_path);
     }
 
     fn handle_ready(&mut self, ready: &mut Ready) {

@@ -34,7 +34,7 @@ use natsfleet_core::role_link::stream_input::{self, TRACED_PUBLISH};
 use natsfleet_driver::host::{NextTurn, Turns};
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::formats::Rule;
-use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
+use natsfleet_streams::raft::{MultiRaft, Path, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;
 use natsfleet_streams::stream::InboundKind;
 
@@ -359,10 +359,11 @@ impl StreamWorker {
                 Some(InboundKind::Packet) => {
                     let _step = Activity::Raft.enter();
                     let now_ns = self.clock.elapsed_ns();
+                    let path = if tag == stream_input::DIRECT_PACKET { Path::Direct } else { Path::Route };
                     for record in stream_input::records(batch) {
                         self.node_clock.receive(record.headers);
                         match (record.reply, record.payload) {
-                            ([], packet) => self.raft.step(packet, now_ns),
+                            ([], packet) => self.raft.step_from(path, packet, now_ns),
                             (_, [notes::NOTES, notes @ ..]) => self.receive_notes(notes),
                             (sender, message) => self.handle_scrub_message(sender, message),
                         }

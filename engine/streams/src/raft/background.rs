@@ -111,17 +111,17 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     /// Records a batch that the WAL has submitted. It covers all messages queued so far.
-    pub(super) fn on_submitted(&mut self, mut batch: Batch, now_ns: u64) {
+    pub(super) fn on_submitted(&mut self, mut batch: Batch) {
         batch.covered = std::mem::take(&mut self.background.later);
         for envelope in self.outbox.drain(..) {
             let replica = self.replicas.get(&envelope.group);
             match replica.filter(|replica| replica.must_hold(&envelope, self.deferred.is_possible)) {
                 Some(replica) => {
                     let early = replica.durable_part(&envelope).filter(|_| replica.has_new_round);
-                    early.inspect(|part| self.nodes.send(part, now_ns));
+                    early.inspect(|part| self.nodes.send(part));
                     batch.covered.push(envelope);
                 }
-                None => self.nodes.send(&envelope, now_ns),
+                None => self.nodes.send(&envelope),
             }
         }
         self.background.batches.push_back(batch);
@@ -138,7 +138,7 @@ impl<F: WalFiles> MultiRaft<F> {
             let Some(written) = written else { continue };
             let Some(mut batch) = self.background.batches.pop_front() else { continue };
             match written {
-                Ok(_) => batch.covered.iter().for_each(|envelope| self.nodes.send(envelope, now_ns)),
+                Ok(_) => batch.covered.iter().for_each(|envelope| self.nodes.send(envelope)),
                 Err(_) => batch.serials.extend(self.background.batches.drain(..).flat_map(|later| later.serials)),
             }
             groups.extend(batch.serials.keys());
@@ -156,7 +156,7 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     /// Sends the queued messages that depend on no write, and keeps the others until theirs has ended.
-    pub(super) fn send_durable_messages(&mut self, now_ns: u64) {
+    pub(super) fn send_durable_messages(&mut self) {
         for envelope in self.outbox.drain(..) {
             // A node that cannot write stays silent, so that no leader counts on it.
             let is_failing = self.wal.fault().is_some() && !matches!(envelope.message, Message::TimeoutNow);
@@ -164,14 +164,14 @@ impl<F: WalFiles> MultiRaft<F> {
             let Some(replica) =
                 replica.filter(|replica| is_failing || replica.must_hold(&envelope, self.deferred.is_possible))
             else {
-                self.nodes.send(&envelope, now_ns);
+                self.nodes.send(&envelope);
                 continue;
             };
             if !self.wal.is_writing() {
                 // The peer will retry.
                 continue;
             }
-            replica.durable_part(&envelope).inspect(|part| self.nodes.send(part, now_ns));
+            replica.durable_part(&envelope).inspect(|part| self.nodes.send(part));
             let mut batches = self.background.batches.iter_mut().filter(|_| !replica.is_unwritten());
             match batches.rfind(|batch| batch.serials.contains_key(&envelope.group)) {
                 Some(batch) => batch.covered.push(envelope),

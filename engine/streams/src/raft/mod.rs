@@ -65,6 +65,7 @@ pub use payload_files::{PayloadPlan, PayloadPlanner, UnappliedEntry};
 pub use quorum_recovery::epoch;
 pub use reads::ReadTicket;
 pub use seats::Seat;
+pub use transport::Path;
 pub use types::{
     CatchUpPhase, CatchUpStatus, CommittedEntry, FollowerStatus, GiveUpCause, GroupId, Membership, Notice, PeerId,
     RaftConfig, RaftError, RaftStatus, Ready, RecoveredGroup, Role, SnapshotChunk, SnapshotEvent,

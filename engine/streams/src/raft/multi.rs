@@ -18,7 +18,7 @@ use super::persistence::{RecoveredReplica, WalReplay};
 use super::replica::{Context, Replica};
 use super::retention::Retention;
 use super::timers::{Pauses, Timers};
-use super::transport::{LivenessChange, Nodes};
+use super::transport::{LivenessChange, Nodes, Path};
 use super::types::{
     FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, RecoveredGroup, Role,
     SnapshotChunk, SnapshotEvent,
@@ -418,9 +418,19 @@ impl<F: WalFiles> MultiRaft<F> {
         self.with_replica(group, now_ns, |replica, _| replica.incoming_snapshot = None);
     }
 
-    /// Processes a packet from another node.
+    /// Returns the path that a packet of `Ready::packets` may take.
+    pub fn choose_path(&self, node: u32, packet: &[u8], now_ns: u64) -> Path {
+        self.nodes.choose_path(node, packet, now_ns)
+    }
+
+    /// Processes a packet from another node that has taken the route.
     pub fn step(&mut self, packet: &[u8], now_ns: u64) {
-        let Some((node, change, mut reader)) = self.nodes.receive(packet, now_ns) else { return };
+        self.step_from(Path::Route, packet, now_ns);
+    }
+
+    /// Processes a packet from another node.
+    pub fn step_from(&mut self, path: Path, packet: &[u8], now_ns: u64) {
+        let Some((node, change, mut reader)) = self.nodes.receive(packet, path, now_ns) else { return };
         if change != LivenessChange::Unchanged {
             self.handle_node_return(node, change == LivenessChange::Restarted, now_ns);
         }
@@ -431,7 +441,7 @@ impl<F: WalFiles> MultiRaft<F> {
             match envelope.message {
                 _ if !envelope.is_in_range() => {}
                 Message::Survey { round } if envelope.to.storage_epoch != 0 && self.settings.knows_probes => {
-                    self.handle_probe(&envelope, round, now_ns)
+                    self.handle_probe(&envelope, round)
                 }
                 _ => _ = self.with_replica(envelope.group, now_ns, |replica, ctx| replica.step(envelope, ctx)),
             }
@@ -554,7 +564,7 @@ impl<F: WalFiles> MultiRaft<F> {
         peers.map(|peer| peer.node).filter(|&node| node != self.settings.node)
     }
 
-    /// Returns when another node's last packet arrived, or 0 if none has.
+    /// Returns when another node's last packet arrived over the route, or 0 if none has.
     pub fn last_contact_ns(&self, node: u32) -> u64 {
         self.nodes.last_contact_ns(node)
     }

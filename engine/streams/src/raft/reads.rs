@@ -207,17 +207,17 @@ impl<F: WalFiles> MultiRaft<F> {
         let members = replica.members();
         let needs_others = is_retry || !members.has_quorum(|peer| peer == me || peer == leader);
         for to in members.all().filter(|peer| needs_others && *peer != leader).chain([leader]) {
-            self.nodes.send(&Envelope { group, from: me, to, term, message: Message::Survey { round: id } }, now_ns);
+            self.nodes.send(&Envelope { group, from: me, to, term, message: Message::Survey { round: id } });
         }
         confirmed
     }
 
     /// Responds to a probe. The response promises nothing, so it does not wait for the next fsync.
-    pub(super) fn handle_probe(&mut self, probe: &Envelope, round: u64, now_ns: u64) {
+    pub(super) fn handle_probe(&mut self, probe: &Envelope, round: u64) {
         let Envelope { group, from, to, .. } = *probe;
         if let Some(replica) = self.replicas.get(&group).filter(|replica| replica.me == to) {
             let message = Message::SurveyResponse(replica.probe_response(round));
-            self.nodes.send(&Envelope { group, from: to, to: from, term: replica.term, message }, now_ns);
+            self.nodes.send(&Envelope { group, from: to, to: from, term: replica.term, message });
         }
     }
 

@@ -94,7 +94,7 @@ impl<F: WalFiles> MultiRaft<F> {
             self.advance_group(group, now_ns, out);
         }
         out.advanced = dirty;
-        self.send_durable_messages(now_ns);
+        self.send_durable_messages();
         if !self.wal.is_writing() {
             self.evict(now_ns, out);
             self.wal.maintain(now_ns);
@@ -173,7 +173,7 @@ impl<F: WalFiles> MultiRaft<F> {
             removals: self.removed.len(),
         };
         match self.wal.is_writing() {
-            true => self.on_submitted(batch, now_ns),
+            true => self.on_submitted(batch),
             false => self.complete(batch, written, now_ns, out),
         }
     }

@@ -35,7 +35,7 @@ struct Sender {
 
 impl Sender {
     fn send(&self, to: PeerId, message: Message, nodes: &mut Nodes) {
-        nodes.send(&Envelope { group: self.group, from: self.me, to, term: self.term, message }, self.now_ns);
+        nodes.send(&Envelope { group: self.group, from: self.me, to, term: self.term, message });
     }
 }
 

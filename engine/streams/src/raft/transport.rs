@@ -1,4 +1,7 @@
 //! Node liveness and packet framing. Messages of all groups to one node share packets.
+//!
+//! A heartbeat is a packet without messages. It always takes the route, and other packets may bypass the routers. Only what
+//! has taken the route shows that a node is alive, because clients cannot reach a leader without its router.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +20,20 @@ struct Node {
     returned_ns: u64,
     /// Changes each time the node's process starts.
     incarnation: u32,
-    last_sent_ns: u64,
+    last_heartbeat_ns: u64,
+    is_heartbeat_queued: bool,
     /// The node shares a group with this one and needs heartbeats.
     shares_group: bool,
     packets: Vec<Vec<u8>>,
+}
+
+/// The way that a packet takes between two nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Path {
+    /// Through both routers.
+    Route,
+    /// Over a connection between the two processes.
+    Direct,
 }
 
 /// How a received packet changes its sender's liveness.
@@ -114,29 +127,41 @@ impl Nodes {
     }
 
     /// Queues a message for its destination node.
-    pub fn send(&mut self, envelope: &Envelope, now_ns: u64) {
+    pub fn send(&mut self, envelope: &Envelope) {
         // Drop messages to an earlier storage epoch of this node.
         if envelope.to.node == self.me {
             return;
         }
-        let bytes = self.packet(envelope.to.node, now_ns);
-        envelope.encode(bytes);
+        let last = self.peers.get(&envelope.to.node).and_then(|peer| peer.packets.last());
+        let header = last.is_none_or(|packet| packet.len() > PACKET_BYTES).then(|| self.build_header());
+        let packets = &mut self.peers.entry(envelope.to.node).or_default().packets;
+        packets.extend(header);
+        packets.last_mut().into_iter().for_each(|packet| envelope.encode(packet));
     }
 
-    fn packet(&mut self, node: u32, now_ns: u64) -> &mut Vec<u8> {
-        let peer = self.peers.entry(node).or_default();
-        peer.last_sent_ns = now_ns;
-        if peer.packets.last().is_none_or(|packet| packet.len() > PACKET_BYTES) {
-            let mut packet = vec![0; 4];
-            let mut to = Writer(&mut packet);
-            to.u32(self.me);
-            to.u32(self.incarnation);
-            to.u64(self.meta_id);
-            to.u8(self.full.contains(&self.me).into());
-            peer.packets.push(packet);
+    fn build_header(&self) -> Vec<u8> {
+        let mut packet = vec![0; 4];
+        let mut to = Writer(&mut packet);
+        to.u32(self.me);
+        to.u32(self.incarnation);
+        to.u64(self.meta_id);
+        to.u8(self.full.contains(&self.me).into());
+        packet
+    }
+
+    /// Returns the path for a packet. It may be direct only while heartbeats pass in both directions.
+    pub fn choose_path(&self, node: u32, packet: &[u8], now_ns: u64) -> Path {
+        let is_direct = packet.len() > HEADER_BYTES && self.shares_group(node) && self.is_alive(node, now_ns);
+        if is_direct {
+            Path::Direct
+        } else {
+            Path::Route
         }
-        let last = peer.packets.len() - 1;
-        &mut peer.packets[last]
+    }
+
+    fn queue_heartbeat(&mut self, node: u32, now_ns: u64) {
+        let peer = self.peers.entry(node).or_default();
+        (peer.last_heartbeat_ns, peer.is_heartbeat_queued) = (now_ns, true);
     }
 
     /// Returns whether a heartbeat to `node` is due within half of its interval.
@@ -144,35 +169,37 @@ impl Nodes {
     /// Such a heartbeat goes out early when the node is awake anyway. The heartbeats of an idle cluster then come in one burst
     /// for each interval, which costs much less than a wake-up for each of them.
     pub fn is_heartbeat_near(&self, node: u32, now_ns: u64, heartbeat_ns: u64) -> bool {
-        let is_near = |peer: &Node| now_ns > peer.last_sent_ns + heartbeat_ns / 2 || peer.last_sent_ns == 0;
+        let is_near = |peer: &Node| now_ns > peer.last_heartbeat_ns + heartbeat_ns / 2 || peer.last_heartbeat_ns == 0;
         self.peers.get(&node).is_some_and(|peer| peer.shares_group && is_near(peer))
     }
 
-    /// Queues an empty packet for each peer whose heartbeat is near. Returns when the next one is due.
+    /// Queues the heartbeats that are near. Returns when the next one is due.
     pub fn send_heartbeats(&mut self, now_ns: u64, heartbeat_ns: u64) -> Option<u64> {
         let near = self.peers.keys().copied().filter(|&node| self.is_heartbeat_near(node, now_ns, heartbeat_ns));
         for node in Vec::from_iter(near) {
-            self.packet(node, now_ns.max(1));
+            self.queue_heartbeat(node, now_ns.max(1));
         }
-        self.peers.values().filter(|peer| peer.shares_group).map(|peer| peer.last_sent_ns + heartbeat_ns).min()
+        self.peers.values().filter(|peer| peer.shares_group).map(|peer| peer.last_heartbeat_ns + heartbeat_ns).min()
     }
 
-    /// Queues an empty packet for a node that gets no heartbeats. Its groups may still count this node as a member, and
+    /// Queues one heartbeat for a node that gets none. Its groups may still count this node as a member, and
     /// their idle leaders ask for news only when it appears.
     pub fn greet(&mut self, node: u32, now_ns: u64) {
         if !self.shares_group(node) {
-            self.packet(node, now_ns);
+            self.queue_heartbeat(node, now_ns);
         }
     }
 
     pub fn has_packets(&self) -> bool {
-        self.peers.values().any(|node| !node.packets.is_empty())
+        self.peers.values().any(|node| node.is_heartbeat_queued || !node.packets.is_empty())
     }
 
     /// Checksums the queued packets and moves them to `to`.
     pub fn take_packets(&mut self, to: &mut Vec<(u32, Vec<u8>)>) {
+        let header = self.peers.values().any(|peer| peer.is_heartbeat_queued).then(|| self.build_header());
         for (node, peer) in &mut self.peers {
-            for mut packet in peer.packets.drain(..) {
+            let heartbeat = std::mem::take(&mut peer.is_heartbeat_queued).then(|| header.clone()).flatten();
+            for mut packet in heartbeat.into_iter().chain(peer.packets.drain(..)) {
                 let checksum = crc32c::crc32c(&packet[4..]);
                 packet[..4].copy_from_slice(&checksum.to_le_bytes());
                 to.push((*node, packet));
@@ -181,8 +208,13 @@ impl Nodes {
     }
 
     /// Parses a packet header and returns the sender, its liveness change and a reader for the messages. Returns `None`
-    /// for a corrupt or foreign packet.
-    pub fn receive<'a>(&mut self, packet: &'a [u8], now_ns: u64) -> Option<(u32, LivenessChange, Reader<'a>)> {
+    /// for a corrupt or foreign packet, and for a direct one from a process whose heartbeats do not arrive.
+    pub fn receive<'a>(
+        &mut self,
+        packet: &'a [u8],
+        path: Path,
+        now_ns: u64,
+    ) -> Option<(u32, LivenessChange, Reader<'a>)> {
         let mut reader = Reader(packet);
         let checksum = reader.u32()?;
         if crc32c::crc32c(packet.get(4..)?) != checksum {
@@ -195,6 +227,10 @@ impl Nodes {
         }
         self.set_full(node, is_full);
         let alive = self.is_alive(node, now_ns);
+        if path == Path::Direct {
+            let is_known = alive && self.peers.get(&node).is_some_and(|peer| peer.incarnation == incarnation);
+            return is_known.then_some((node, LivenessChange::Unchanged, reader));
+        }
         let peer = self.peers.entry(node).or_default();
         let change = match peer.last_contact_ns {
             Some(_) if peer.incarnation != incarnation => LivenessChange::Restarted,
@@ -211,6 +247,8 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
+    use super::super::message::Message;
+    use super::super::types::PeerId;
     use super::*;
 
     #[test]
@@ -223,7 +261,7 @@ mod tests {
         one.send_heartbeats(20, 30);
         assert!(!one.has_packets() && packets.len() == 1 && packets[0].0 == 2);
         let receive = |two: &mut Nodes, packet: &[u8], now_ns| {
-            two.receive(packet, now_ns).map(|(node, change, _)| (node, change))
+            two.receive(packet, Path::Route, now_ns).map(|(node, change, _)| (node, change))
         };
         assert_eq!(receive(&mut two, &packets[0].1, 50), Some((1, LivenessChange::Reconnected)));
         assert_eq!(receive(&mut two, &packets[0].1, 60), Some((1, LivenessChange::Unchanged)));
@@ -237,5 +275,25 @@ mod tests {
         assert_eq!(receive(&mut two, &packets[1].1, 501), Some((1, LivenessChange::Restarted)));
         packets[1].1[5] ^= 1;
         assert_eq!(receive(&mut two, &packets[1].1, 502), None);
+    }
+
+    #[test]
+    fn only_the_route_keeps_a_node_alive() {
+        let (mut one, mut two) = (Nodes::new(1, 10, 100), Nodes::new(2, 20, 100));
+        two.set_peers([1].into_iter());
+        one.set_peers([2].into_iter());
+        let [from, to] = [1, 2].map(|node| PeerId { node, storage_epoch: 1 });
+        one.send(&Envelope { group: 1, from, to, term: 1, message: Message::Survey { round: 1 } });
+        one.send_heartbeats(5, 30);
+        let mut packets = Vec::new();
+        one.take_packets(&mut packets);
+        let [(_, heartbeat), (_, data)] = &packets[..] else { panic!("a message does not replace the heartbeat") };
+        assert!(two.receive(data, Path::Direct, 10).is_none());
+        assert_eq!(two.choose_path(1, data, 10), Path::Route);
+        assert!(two.receive(heartbeat, Path::Route, 20).is_some());
+        assert_eq!([heartbeat, data].map(|packet| two.choose_path(1, packet, 30)), [Path::Route, Path::Direct]);
+        assert!(two.receive(data, Path::Direct, 119).is_some());
+        assert!(two.receive(data, Path::Direct, 120).is_none());
+        assert_eq!(two.choose_path(1, data, 120), Path::Route);
     }
 }

@@ -40,12 +40,15 @@ from services.shared.cluster.routes.handshake import (
     Established,
     Failed,
     OutboundHandshake,
+    OutboundRaftHandshake,
+    RaftAgreed,
     duplicate_route,
 )
 from services.shared.cluster.routes.mesh import Dial, Mesh
 from services.shared.cluster.routes.pool import RouteKey
 from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT
+from services.shared.cluster.routes.raft_connections import RaftConnections
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.urls import RouteUrl, is_ip_address, parse_route_url
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
@@ -103,12 +106,14 @@ class RouteDialer:
         settings: RouteSettings,
         *,
         pool_connector: PoolConnector,
+        raft: RaftConnections,
         register: RegisterRoute,
         log: Logger,
     ) -> None:
         self._mesh = mesh
         self._settings = settings
         self._pool_connector = pool_connector
+        self._raft = raft
         self._register = register
         self._log = log
         self._implicit: set[str] = set()
@@ -258,9 +263,30 @@ class RouteDialer:
             return isinstance(outcome, Established)
 
         self._mesh.solicit(server_id, explicit=target.explicit, url=target.configured)
-        await self._pool_connector.maintain(
-            server_id, dial_route, delay_s=RETRY_S if target.explicit else 0, solicited=solicited
-        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._raft.maintain, server_id, partial(self._dial_raft, target, server_id))
+            await self._pool_connector.maintain(
+                server_id, dial_route, delay_s=RETRY_S if target.explicit else 0, solicited=solicited
+            )
+            nursery.cancel_scope.cancel()
+
+    async def _dial_raft(self, target: DialTarget, server_id: str) -> str:
+        settings = self._settings
+
+        async def connect(link: Link) -> str:
+            await settings.tls.connect(link.stream, target.url.host)
+            outcome = await run_handshake(link.stream, OutboundRaftHandshake(self._mesh, server_id, target.credentials))
+            if not isinstance(outcome, RaftAgreed):
+                return TIMED_OUT if outcome is None else outcome.text
+            await self._raft.wait_for_offer()
+            if settings.options != self._settings.options:
+                return "a reload has changed the cluster's options during the handshake"
+            self._raft.hand_over(link, outcome, was_dialed=True)
+            return ""
+
+        with Boundary(self._log, "a route handshake"):
+            return await dial(target.ip or target.url.host, target.url.port, connect, is_final=lambda text: not text)
+        return DESCRIPTION
 
     async def _dial(self, target: DialTarget, expected: tuple[str, RouteKey] | None = None) -> HandshakeResult:
         with Boundary(self._log, "a route handshake"):

@@ -7,6 +7,8 @@ Inbound: send INFO, then receive CONNECT and INFO.
 
 If the first INFO exchange enables compression, both sides send INFO again, compressed, before the PING. Only the second
 INFO registers the route.
+
+A Raft connection begins like a route, but its INFO has `requests_raft`, and the accepting side ends the handshake with +OK.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ from services.shared.cluster.routes.protocol import (
     RouteInfo,
     parse_connect,
     parse_info,
+    render,
 )
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -59,6 +62,13 @@ class Established(Struct, frozen=True, kw_only=True):
     rest: bytes
     compression: str = OFF
     connect: RouteConnect | None = None
+
+
+class RaftAgreed(Struct, frozen=True, kw_only=True):
+    """The completed handshake of a Raft connection. `rest` holds bytes read past it."""
+
+    server_id: str
+    rest: bytes
 
 
 class Failed(Struct, frozen=True, kw_only=True):
@@ -232,6 +242,40 @@ class OutboundHandshake(Handshake[Outcome]):
         )
 
 
+class OutboundRaftHandshake(Handshake[RaftAgreed | Failed]):
+    """Asks the server with this ID for a Raft connection."""
+
+    __slots__ = ("_has_asked", "_lines", "_request", "_server_id")
+
+    def __init__(self, mesh: Mesh, server_id: str, credentials: Credentials) -> None:
+        self._server_id = server_id
+        self._request = mesh.encode_connect(user=credentials.user, password=credentials.password)
+        self._request += render("INFO", {"server_id": mesh.server_id, "requests_raft": True})
+        self._lines = LineBuffer()
+        self._has_asked = False
+        self.output = b""
+
+    def receive(self, data: bytes) -> RaftAgreed | Failed | None:
+        """Process input and return the outcome, or None if more input is needed."""
+        self._lines.received += data
+        while (line := self._lines.next()) is not None:
+            verb, argument = line
+            if verb == b"-ERR":
+                return peer_error("Route", argument)
+            if verb == b"+OK" and self._has_asked:
+                return RaftAgreed(server_id=self._server_id, rest=self._lines.take())
+            if verb != b"INFO" or self._has_asked:
+                return reject(CloseReason.PROTOCOL_VIOLATION, f"unexpected operation {verb[:16]!r}")
+            try:
+                server_id = parse_info(argument).server_id
+            except MalformedLineError as error:
+                return reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+            if server_id != self._server_id:
+                return reject(CloseReason.DUPLICATE_ROUTE, f"remote server ID changed to {server_id[:64]}")
+            self.output, self._has_asked = self._request, True
+        return check_line_length(self._lines)
+
+
 class AcceptingHandshake(Handshake[_Established | Failed], Generic[_Connect, _Established]):
     """The accepting side of a route or gateway handshake. `output` initially holds this server's INFO.
 
@@ -304,7 +348,7 @@ class AcceptingHandshake(Handshake[_Established | Failed], Generic[_Connect, _Es
         """Handle the INFO of an authenticated peer. May raise MalformedLineError."""
 
 
-class InboundHandshake(AcceptingHandshake[RouteConnect, Established]):
+class InboundHandshake(AcceptingHandshake[RouteConnect, Established | RaftAgreed]):
     """The accepting side of a route handshake."""
 
     __slots__ = ("_compression", "_mesh")
@@ -332,8 +376,10 @@ class InboundHandshake(AcceptingHandshake[RouteConnect, Established]):
             return Failed(rejection=rejection, text=rejection.text)
         return super()._accept_connect(connect)
 
-    def _handle_info(self, connect: RouteConnect, argument: bytes) -> Outcome | StartCompression:
+    def _handle_info(self, connect: RouteConnect, argument: bytes) -> Outcome | RaftAgreed | StartCompression:
         info = parse_info(argument)
+        if info.requests_raft:
+            return RaftAgreed(server_id=info.server_id, rest=self._lines.take())
         if not self._compression:
             try:
                 mode = negotiate_mode(self._mesh.compression, info.compression)

@@ -37,6 +37,7 @@ class LocalServer(Struct, frozen=True, kw_only=True):
     permissions: Permissions = Permissions()
     gateway_url: str = ""
     has_jetstream: bool = False
+    accepts_raft: bool = False
 
 
 def build_info_fields(local: LocalServer, *, lame_duck: bool) -> dict[str, Any]:
@@ -64,6 +65,7 @@ def build_info_fields(local: LocalServer, *, lame_duck: bool) -> dict[str, Any]:
         "throttles": True,
         "claims": True,
         "keeps_streams": local.has_jetstream,
+        "accepts_raft": local.accepts_raft,
         "import": permission_to_json(local.permissions.publish),
         "export": permission_to_json(local.permissions.subscribe),
         "leafnode_urls": local.leafnode_urls,

@@ -90,6 +90,10 @@ class Mesh:
         self._lame_duck = False
 
     @property
+    def server_id(self) -> str:
+        return self._local.server_id
+
+    @property
     def name(self) -> str:
         """The cluster name, which may have been adopted from a peer."""
         return self._local.cluster

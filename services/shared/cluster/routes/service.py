@@ -14,7 +14,7 @@ import trio
 
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.cluster.links.accept import accept_links
-from services.shared.cluster.links.dial import Link
+from services.shared.cluster.links.dial import Link, LinkError
 from services.shared.cluster.links.handshake import (
     CheckPassword,
     Credentials,
@@ -27,13 +27,20 @@ from services.shared.cluster.links.handshake_io import (
 )
 from services.shared.cluster.routes.dialer import DialTarget, HandshakeResult, RouteDialer, RouteSettings, reject_peer
 from services.shared.cluster.routes.engine_transport import EngineRouteTransport
-from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Established, InboundHandshake, duplicate_route
+from services.shared.cluster.routes.handshake import (
+    AUTH_TIMEOUT,
+    Established,
+    InboundHandshake,
+    RaftAgreed,
+    duplicate_route,
+)
 from services.shared.cluster.routes.local_server import LocalServer
 from services.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, ResendInterest, SendLine
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.pool import PoolConfig, Rejection, RouteKey
 from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLineError, parse_info
+from services.shared.cluster.routes.raft_connections import RaftConnections
 from services.shared.cluster.routes.reload import diff_routes
 from services.shared.config.urls import parse_route_url
 from services.shared.net.tls import UNPINNED_TEXT
@@ -82,7 +89,10 @@ class RouteService:
         self._log = log
         self._advertised = mesh.advertised_cluster
         self._pool_connector = PoolConnector(mesh)
-        self.dialer = RouteDialer(mesh, settings, pool_connector=self._pool_connector, register=self._register, log=log)
+        self.raft = RaftConnections(mesh, self._pool_connector, log)
+        self.dialer = RouteDialer(
+            mesh, settings, pool_connector=self._pool_connector, raft=self.raft, register=self._register, log=log
+        )
         self._probed: set[int] = set()
         self.accepting = trio.CancelScope()
         """Cancel this to close the listener."""
@@ -90,7 +100,7 @@ class RouteService:
     async def run(self, listener: socket.socket) -> None:
         """Accept inbound routes and dial the configured ones until cancelled."""
         async with trio.open_nursery() as nursery:
-            self._nursery = nursery
+            self._nursery = self.raft.nursery = nursery
             self.dialer.add_routes(nursery, dict.fromkeys(self._settings.options.routes))
             with listener, self.accepting:
                 await accept_links(
@@ -125,6 +135,7 @@ class RouteService:
         if detail:
             self._log.error(f"{prefix} - {detail}")
         self._log.info(f"{prefix} - Router connection closed: {reason.text} - Remote: {_name(peer)}")
+        self.raft.close_unrouted()
         self._pool_connector.notify()
         self._update_advertised()
         self.on_routes()
@@ -152,6 +163,8 @@ class RouteService:
     def reload(self, local: LocalServer, pool_config: PoolConfig, settings: RouteSettings) -> None:
         """Apply reloaded cluster options."""
         change = diff_routes(old=self._settings.options, new=settings.options, peers=self.mesh.peers)
+        if settings.options != self._settings.options:
+            self.raft.close_all()
         self._settings = settings
         self.dialer.reload(settings, removed=change.removed)
         for peer in self.mesh.peers:
@@ -197,6 +210,15 @@ class RouteService:
             timeout_ns=options.auth_timeout_ns,
             rtt_thresholds_ns=options.compression.rtt_thresholds_ns,
         )
+        if isinstance(outcome, RaftAgreed):
+            if not self.mesh.knows(outcome.server_id):
+                raise LinkError("a Raft connection needs a route to the same server")
+            await self.raft.wait_for_offer()
+            await link.stream.send(b"+OK\r\n")
+            await self.raft.wait_for_offer()  # Another connection may have taken the offer meanwhile.
+            if options == self._settings.options:
+                self.raft.hand_over(link, outcome, was_dialed=False)
+            return None
         if not isinstance(outcome, Established):
             if outcome is not None and outcome.rejection.duplicate_of:
                 self._nursery.start_soon(self._probe, outcome.rejection)

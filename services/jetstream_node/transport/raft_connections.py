@@ -1,0 +1,105 @@
+"""Takes the Raft connections that the router has authenticated, and gives them to the engine.
+
+A TLS session cannot move to another process. The two JetStream roles therefore start a new one on the same socket, and
+each admits only the key that its router has accepted (`docs/design/raft-connections.md`).
+"""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from services.shared.config.options.tls import TlsOptions
+from services.shared.engine.events import ConnectionClosed
+from services.shared.engine.handover import TimeoutOverrides
+from services.shared.engine.native import ForwardingEngine, TlsError
+from services.shared.net.layered_stream import LayeredStream
+from services.shared.net.raft_handover import RAFT_ROLE, PassedConnection, RaftPeer, receive_connection
+from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
+from services.shared.role_link.dialer import REDIAL_S, LinkDialer
+from services.shared.role_link.info import link_handover
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
+
+PING_INTERVAL_NS: Final = 1_000_000_000
+PINGS_MAX: Final = 2
+"""A connection that has output is closed when this many pings have gone unanswered."""
+_UNCHECKED_HOST: Final = "raft"
+
+
+class RaftConnections:
+    """`tls` is the cluster's current `tls` block, if it has one."""
+
+    def __init__(self, dialer: LinkDialer, engine: ForwardingEngine, tls: TlsOptions | None, log: Logger) -> None:
+        self._dialer = dialer
+        self._engine = engine
+        self._log = log
+        self.tls = tls
+        self._open: dict[int, tuple[trio.CancelScope, RaftPeer]] = {}
+
+    async def run(self, subject: str) -> None:
+        """Take connections until cancelled. `subject` is the one on which this node receives Raft packets."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                try:
+                    offer = self._dialer.dial(RAFT_ROLE)
+                except OSError as error:
+                    await trio.sleep(self._dialer.on_failed(error))
+                    continue
+                await trio.lowlevel.wait_readable(offer)
+                if (passed := receive_connection(offer)) is not None:
+                    nursery.start_soon(self._serve, offer, passed, subject)
+                else:
+                    offer.close()
+                    await trio.sleep(REDIAL_S)
+
+    async def _serve(self, offer: socket.socket, passed: PassedConnection, subject: str) -> None:
+        peer = passed.peer
+        with offer, passed.connection, Boundary(self._log, "a Raft connection"):
+            stream = LayeredStream(trio.socket.from_stdlib_socket(passed.connection))
+            try:
+                await self._secure(stream, peer)
+            except (TlsHandshakeError, TlsError, ValueError, OSError) as error:
+                self._log.warn(f"JetStream: the routers relay Raft packets for {peer.server_name}: {error}")
+                return
+            fd, layers = stream.detach(peer.received)
+            admission = replace(
+                link_handover(cid := self._engine.next_cid(), kind="raft"),
+                ping_interval_ns=PING_INTERVAL_NS,
+                timeouts=TimeoutOverrides(ping_max=PINGS_MAX),
+            )
+            greeting = f"RS+ {RAFT_ROLE} {subject}\r\n".encode()
+            self._engine.adopt(fd, admission, initial_output=greeting, received=layers.received, tls=layers.tls)
+            self._log.info(f"JetStream: Raft connection to {peer.server_name} created")
+            with trio.CancelScope() as scope:
+                self._open[cid] = scope, peer
+                await trio.lowlevel.wait_readable(offer)
+                self._engine.close(cid, CloseReason.ROUTE_REMOVED)
+
+    async def _secure(self, stream: LayeredStream, peer: RaftPeer) -> None:
+        if not peer.key_hash:
+            return
+        if self.tls is None:
+            raise ValueError("the cluster's TLS settings have changed")
+        pinned = replace(self.tls, verify=True, pinned_certs=(peer.key_hash,))
+        if peer.was_dialed:
+            session = build_tls_client(replace(pinned, insecure=True)).dial(_UNCHECKED_HOST)
+        else:
+            session = build_tls_server(pinned).accept()
+        # The other router may first have to wait for its JetStream role.
+        with trio.move_on_at(stream.step_deadline(2 * pinned.timeout_ns / 1e9)):
+            return await stream.start_tls(session)
+        raise TlsHandshakeError("i/o timeout")
+
+    def on_closed(self, event: ConnectionClosed) -> None:
+        """Handle the end of a connection. The router then dials again."""
+        scope, peer = self._open.pop(event.cid)
+        scope.cancel()
+        text = f"JetStream: Raft connection to {peer.server_name} closed: {event.reason.text}"
+        is_usual = event.reason in (CloseReason.CLIENT_CLOSED, CloseReason.ROUTE_REMOVED)
+        is_reset = event.reason in (CloseReason.READ_ERROR, CloseReason.WRITE_ERROR)
+        (self._log.info if is_usual or is_reset else self._log.warn)(text)
