@@ -9,10 +9,14 @@ from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
 from tests.simulator.cluster import Cluster
 from tests.simulator.machines import MACHINES
 
+RAFT_CONNECTION_TASK = "Raft connection"
+
 
 def count_tasks(cluster: Cluster) -> Counter[str]:
+    """A Raft connection may come at any time, so only those beyond the two that a pair of nodes can dial are counted."""
     roles = (node.roles[JETSTREAM_ROLE] for node in cluster.servers.values())
-    return Counter(task.name for role in roles for task in role.process.tasks)
+    tasks, nodes = Counter(task.name for role in roles for task in role.process.tasks), len(cluster.servers)
+    return tasks - Counter({RAFT_CONNECTION_TASK: 2 * nodes * (nodes - 1)})
 
 
 def find_held_messages(cluster: Cluster) -> str:

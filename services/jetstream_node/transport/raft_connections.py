@@ -52,7 +52,7 @@ class RaftConnections:
                     continue
                 await trio.lowlevel.wait_readable(offer)
                 if (passed := receive_connection(offer)) is not None:
-                    nursery.start_soon(self._serve, offer, passed, subject)
+                    nursery.start_soon(self._serve, offer, passed, subject, name="Raft connection")
                 else:
                     offer.close()
                     await trio.sleep(REDIAL_S)
