@@ -277,6 +277,12 @@ pub fn accept(fd: RawFd) -> io::Result<(OwnedFd, SocketAddr)> {
     Ok((connection, address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())))
 }
 
+/// Returns false if this process has only one core, or a CPU quota that busy-polling would use up.
+pub fn has_spare_cpu() -> bool {
+    let cores = rustix::thread::sched_getaffinity(None).map_or(0, |cores| cores.count() as usize);
+    cores > 1 && std::thread::available_parallelism().is_ok_and(|usable| usable.get() >= cores)
+}
+
 /// The time slice requested from the scheduler.
 const SLICE_NS: u64 = 100_000;
 

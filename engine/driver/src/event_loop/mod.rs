@@ -1,7 +1,7 @@
 //! The forwarding thread's event loop: read, feed the core, flush.
 //!
 //! Two choices rest on measurements. One read of up to a block, followed by one vectored write per receiver, lets
-//! output keep pace with input. A short busy poll after work saves a sleep and a wake-up per request.
+//! output keep pace with input. A short busy poll after work can save a sleep and a wake-up per request.
 
 mod accept;
 mod backpressure;
@@ -44,7 +44,7 @@ use crate::net::io_pool::IoPool;
 use crate::net::listener::Listener;
 use crate::net::socket::{Phase, Socket};
 use crate::steps::Activity;
-use crate::sys::{receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
+use crate::sys::{has_spare_cpu, receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
 use crate::transport::layers::{CodecScratch, Layers};
 use crate::{allocator, host};
 
@@ -91,6 +91,8 @@ pub struct EventLoop {
     streams: Option<Arc<dyn StreamExchange>>,
     /// Set by `share`, until the forwarding thread has moved the loop there.
     sharing: Option<Arc<SharedLoop>>,
+    /// The messages that all connections have sent.
+    received_messages: u64,
     start: Instant,
     now_ns: u64,
 }
@@ -124,6 +126,7 @@ impl EventLoop {
             timers: BinaryHeap::new(),
             streams: None,
             sharing: None,
+            received_messages: 0,
             start: host::now(),
             now_ns: 1,
         })
@@ -149,7 +152,7 @@ impl EventLoop {
 
     /// Runs until the stop flag is set.
     pub(crate) fn run(mut self) {
-        let mut spin = SpinPolicy::default();
+        let mut spin = SpinPolicy::new(has_spare_cpu());
         allocator::enable_cache(CACHED_BYTES_MAX);
         while !self.shared.stop.load(Ordering::Acquire) {
             if let Some(shared_loop) = self.sharing.take() {
@@ -160,7 +163,7 @@ impl EventLoop {
             let polls = spin.should_spin(from_ns) || !self.offload.may_sleep();
             self.wait(if polls { Some(0) } else { self.sleep_ns() });
             if !self.ready.is_empty() {
-                spin.on_work(self.now_ns);
+                spin.on_work(self.now_ns, self.received_messages);
             } else if polls {
                 if self.offload.pool.waiting() == 0 {
                     // The peer that we are waiting for may need this CPU.
@@ -446,7 +449,7 @@ impl EventLoop {
         let duration_ns = self.elapsed_ns() - begin_ns;
         let messages = self.engine.conn(slot).map_or(0, |conn| conn.messages());
         let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        io.budget.record_messages(count, messages);
+        self.received_messages += io.budget.record_messages(count, messages);
         io.budget.record_read(count, requested, duration_ns);
         // JetStream clients are already counted on their own connections.
         if self.engine.conn(slot).is_some_and(|conn| conn.is_jetstream_link()) {

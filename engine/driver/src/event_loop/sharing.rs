@@ -7,13 +7,14 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::shared::Shared;
+use super::spin::SpinPolicy;
 use super::EventLoop;
-use crate::host::{NextTurn, Turns};
+use crate::host::{self, NextTurn, Turns};
 use crate::steps::Activity;
-use crate::sys::{lock, Poll, Waker};
+use crate::sys::{has_spare_cpu, lock, Poll, Waker};
 
 /// An event loop that the forwarding thread and one other thread take turns to run.
 pub struct SharedLoop {
@@ -25,6 +26,9 @@ pub struct SharedLoop {
     /// Holds `sockets`, which is disabled while the other thread watches it. The forwarding thread waits for this.
     standby: Poll,
     alarm: Waker,
+    /// Only the other thread uses this. Its times count from `start`.
+    spin: Mutex<SpinPolicy>,
+    start: Instant,
 }
 
 struct State {
@@ -40,7 +44,12 @@ impl SharedLoop {
     pub(crate) fn new(shared: Arc<Shared>, sockets: OwnedFd) -> io::Result<Self> {
         let (standby, alarm) = (Poll::new(1)?, Waker::new()?);
         standby.add(sockets.as_raw_fd(), 0, true, false)?;
-        Ok(Self { shared, state: Mutex::new(None), sockets, standby, alarm })
+        let spin = Mutex::new(SpinPolicy::new(has_spare_cpu()));
+        Ok(Self { shared, state: Mutex::new(None), sockets, standby, alarm, spin, start: host::now() })
+    }
+
+    fn elapsed_ns(&self) -> u64 {
+        host::since(self.start).as_nanos() as u64
     }
 
     /// Runs the forwarding thread's turns until the stop flag is set.
@@ -139,17 +148,29 @@ impl State {
 }
 
 impl Watch<'_> {
-    /// Waits for `waker`, for the timeout or for work of the loop. Returns true in the last case.
+    /// Waits for `waker`, for the timeout or for work of the loop. Returns true in the last case. While the thread
+    /// busy-polls, this returns at once.
     pub fn wait(&self, waker: &Waker, timeout: Option<Duration>) -> bool {
         // Nothing reads the sockets of a stopped loop.
         let is_running = !self.0.shared.stop.load(Ordering::Acquire);
-        waker.wait_or(is_running.then(|| self.0.sockets.as_fd()), timeout)
+        let sockets = is_running.then(|| self.0.sockets.as_fd());
+        let (mut spin, from_ns) = (lock(&self.0.spin), self.0.elapsed_ns());
+        if !spin.should_spin(from_ns) {
+            drop(spin);
+            return waker.wait_or(sockets, timeout);
+        }
+        // The peer that we are waiting for may need this CPU.
+        std::thread::yield_now();
+        let now_ns = self.0.elapsed_ns();
+        spin.on_empty_poll(now_ns - from_ns, now_ns);
+        waker.wait_or(sockets, Some(Duration::ZERO))
     }
 
     /// Runs the loop once.
     pub fn run_ready(&self) {
         if let Some(state) = lock(&self.0.state).as_mut() {
             state.event_loop.run_ready();
+            lock(&self.0.spin).on_work(self.0.elapsed_ns(), state.event_loop.received_messages);
             self.0.leave(state);
         }
     }

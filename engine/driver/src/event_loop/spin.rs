@@ -1,62 +1,107 @@
-//! Decides whether an idle forwarding thread busy-polls or sleeps.
+//! Decides whether a thread that has run out of work busy-polls or sleeps.
 //!
-//! Spinning saves a sleep and a wake-up per request, but only on an uncontended CPU. Under contention it uses up the
-//! thread's time slice, and the thread then waits longer than a sleep would take. Spinning therefore backs off whenever
-//! the thread detects that it was preempted. It also stops while it finds no work, as when each request waits for a disk.
+//! What a wake-up costs differs widely between machines, and polling can also take the core from the process that has
+//! the next request. So the policy measures: it alternates trials with and without polling, and compares their message
+//! rates. Polling stays on only while it raises the rate. It therefore helps clients that wait for each response, and
+//! costs almost nothing for traffic that arrives at its own pace.
 
-/// Minimum and maximum spin time after work.
-const SPIN_NS: u64 = 20_000;
-const SPIN_MAX_NS: u64 = 80_000;
-/// Longest arrival interval worth spinning through: about the cost of a sleep and a wake-up.
-const SPIN_INTERVAL_NS: u64 = 60_000;
-/// After this many spins in a row have ended without work, only one in `RETRY_INTERVAL` is tried. The interval is
-/// odd, so that the tries fall on requests and responses in turn.
-const MISSES_MAX: u32 = 4;
-const RETRY_INTERVAL: u32 = 33;
-/// An empty poll that took this long was preempted.
-const PREEMPTED_NS: u64 = 150_000;
+/// How long the thread polls after work.
+const SPIN_NS: u64 = 200_000;
+/// Arrivals that are further apart than this end a series.
+const GAP_MAX_NS: u64 = 2_000_000;
+/// The arrivals of a series that precede any polling. The heartbeats of an idle cluster are fewer.
+const SERIES_MIN: u32 = 32;
+const TRIAL_ARRIVALS: u32 = 128;
+/// Polling must raise the rate by this share.
+const GAIN_MIN: f64 = 0.08;
+/// The policy changes after this many comparisons in a row have contradicted it.
+const CONTRADICTIONS_MAX: u32 = 3;
+/// The bounds of the number of trials between two probes of the other way. Each probe that confirms the policy doubles it.
+const PROBE_INTERVAL_MIN: u32 = 8;
+const PROBE_INTERVAL_MAX: u32 = 128;
+/// An empty poll that took this long has waited for another thread's whole time slice.
+const PREEMPTED_NS: u64 = 1_000_000;
 /// Bounds of the exponential backoff. It resets after `BACKOFF_MAX_NS` without preemption.
-const BACKOFF_MIN_NS: u64 = 20_000_000;
+const BACKOFF_MIN_NS: u64 = 5_000_000;
 const BACKOFF_MAX_NS: u64 = 1_000_000_000;
 
-/// Adapts the spin time to recent arrivals. Times are nanoseconds on the thread's clock.
+#[derive(Debug, Default)]
+struct Trial {
+    polls: bool,
+    arrivals: u32,
+    messages: u64,
+    duration_ns: u64,
+}
+
+/// Times are nanoseconds on the thread's clock.
 #[derive(Debug, Default)]
 pub(super) struct SpinPolicy {
-    until_ns: u64,
+    is_allowed: bool,
+    prefers_polling: bool,
+    trial: Trial,
+    /// The messages per nanosecond in the last trial of the preferred way.
+    preferred_rate: f64,
+    contradictions: u32,
+    probe_interval: u32,
+    trials_until_probe: u32,
+    series: u32,
     last_ns: u64,
-    interval_ns: u64,
+    last_messages: u64,
+    /// The thread polls once it has finished its work.
+    polls_next: bool,
+    until_ns: u64,
     backoff_until_ns: u64,
     backoff_ns: u64,
-    /// The thread has found nothing to do since the last work.
-    has_polled: bool,
-    /// Arrivals since a spin last ended with work.
-    misses: u32,
 }
 
 impl SpinPolicy {
-    /// Records that work arrived.
-    pub(super) fn on_work(&mut self, now_ns: u64) {
-        if !self.should_spin(now_ns) {
-            self.misses = self.misses.wrapping_add(1);
-        } else if self.has_polled {
-            self.misses = 0;
+    /// Without `is_allowed`, the thread never polls.
+    pub(super) fn new(is_allowed: bool) -> Self {
+        Self { is_allowed, probe_interval: PROBE_INTERVAL_MIN, ..Self::default() }
+    }
+
+    /// Records that work arrived. `messages` counts all that the thread has received so far.
+    pub(super) fn on_work(&mut self, now_ns: u64, messages: u64) {
+        let gap_ns = now_ns.saturating_sub(std::mem::replace(&mut self.last_ns, now_ns));
+        let received = messages - std::mem::replace(&mut self.last_messages, messages);
+        self.series = if gap_ns > GAP_MAX_NS { 0 } else { self.series.saturating_add(1) };
+        (self.until_ns, self.polls_next) = (0, false);
+        if !self.is_allowed || self.series < SERIES_MIN {
+            return;
         }
-        self.has_polled = false;
-        let interval = now_ns.saturating_sub(self.last_ns).min(SPIN_INTERVAL_NS * 8);
-        self.interval_ns = (self.interval_ns * 7 + interval) / 8;
-        self.last_ns = now_ns;
-        let spin = if self.interval_ns <= SPIN_INTERVAL_NS {
-            (self.interval_ns * 2).clamp(SPIN_NS, SPIN_MAX_NS)
+        self.trial.arrivals += 1;
+        self.trial.messages += received;
+        self.trial.duration_ns += gap_ns;
+        if self.trial.arrivals == TRIAL_ARRIVALS {
+            self.end_trial();
+        }
+        self.polls_next = self.trial.polls;
+    }
+
+    fn end_trial(&mut self) {
+        let trial = std::mem::take(&mut self.trial);
+        let rate = trial.messages as f64 / trial.duration_ns.max(1) as f64;
+        if trial.polls == self.prefers_polling {
+            self.preferred_rate = rate;
+            self.trial.polls = self.prefers_polling != (self.trials_until_probe == 0);
+            self.trials_until_probe = self.trials_until_probe.saturating_sub(1);
+            return;
+        }
+        let (polling, sleeping) = if trial.polls { (rate, self.preferred_rate) } else { (self.preferred_rate, rate) };
+        if (polling > sleeping * (1.0 + GAIN_MIN)) == self.prefers_polling {
+            (self.contradictions, self.trials_until_probe) = (0, self.probe_interval);
+            self.probe_interval = (self.probe_interval * 2).min(PROBE_INTERVAL_MAX);
+        } else if self.contradictions + 1 < CONTRADICTIONS_MAX {
+            self.contradictions += 1;
         } else {
-            SPIN_NS
-        };
-        let is_promising = self.misses < MISSES_MAX || self.misses.is_multiple_of(RETRY_INTERVAL);
-        self.until_ns = now_ns + if is_promising { spin } else { 0 };
+            (self.prefers_polling, self.contradictions) = (!self.prefers_polling, 0);
+            (self.probe_interval, self.trials_until_probe) = (PROBE_INTERVAL_MIN, PROBE_INTERVAL_MIN);
+        }
+        self.trial.polls = self.prefers_polling;
     }
 
     /// Records an empty poll and backs off if it was preempted.
     pub(super) fn on_empty_poll(&mut self, duration_ns: u64, now_ns: u64) {
-        self.has_polled = true;
         if duration_ns < PREEMPTED_NS {
             return;
         }
@@ -67,74 +112,102 @@ impl SpinPolicy {
         self.backoff_until_ns = now_ns + self.backoff_ns;
     }
 
-    pub(super) fn should_spin(&self, now_ns: u64) -> bool {
+    /// Returns whether a thread without work should poll once more.
+    pub(super) fn should_spin(&mut self, now_ns: u64) -> bool {
+        if std::mem::take(&mut self.polls_next) {
+            self.until_ns = now_ns + SPIN_NS;
+        }
         now_ns < self.until_ns && now_ns >= self.backoff_until_ns
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use natsfleet_core::collections::hash::Rng;
+
     use super::*;
 
-    const SECOND: u64 = 1_000_000_000;
+    const ARRIVALS: u64 = 200_000;
 
-    #[test]
-    fn spins_briefly_after_work() {
-        let mut policy = SpinPolicy::default();
-        policy.on_work(SECOND);
-        policy.on_work(SECOND * 2);
-        assert!(policy.should_spin(SECOND * 2 + SPIN_NS - 1) && !policy.should_spin(SECOND * 2 + SPIN_NS));
+    struct Load {
+        policy: SpinPolicy,
+        now_ns: u64,
+        messages: u64,
     }
 
-    #[test]
-    fn steady_work_extends_spin() {
-        let mut policy = SpinPolicy::default();
-        let now = (1..200).map(|at| SECOND + at * 50_000).inspect(|&now| poll_until(&mut policy, now)).last();
-        assert!(policy.should_spin(now.unwrap() + SPIN_MAX_NS - 1));
-    }
-
-    /// Polls if the policy says so, until work arrives at `now_ns`.
-    fn poll_until(policy: &mut SpinPolicy, now_ns: u64) {
-        if policy.should_spin(policy.last_ns) {
-            policy.on_empty_poll(1, policy.last_ns);
+    impl Load {
+        fn new(is_allowed: bool) -> Self {
+            Self { policy: SpinPolicy::new(is_allowed), now_ns: 0, messages: 0 }
         }
-        policy.on_work(now_ns);
-    }
 
-    #[test]
-    fn spins_rarely_while_work_comes_too_late() {
-        let mut policy = SpinPolicy::default();
-        let mut now = SECOND;
-        let mut count_spins = |interval_ns: u64| {
-            let spins = (0..100).filter(|_| {
-                now += interval_ns;
-                poll_until(&mut policy, now);
-                policy.should_spin(now)
+        /// Returns the percentage of arrivals after which the thread has polled. `next_gap_ns` is told whether it has.
+        fn run(&mut self, mut next_gap_ns: impl FnMut(bool) -> u64) -> u64 {
+            let polled = (0..ARRIVALS).filter(|_| {
+                let polls = self.policy.should_spin(self.now_ns);
+                (self.now_ns, self.messages) = (self.now_ns + next_gap_ns(polls), self.messages + 1);
+                self.policy.on_work(self.now_ns, self.messages);
+                polls
             });
-            spins.count()
-        };
-        assert_eq!(count_spins(SPIN_NS * 10), 6);
-        count_spins(SPIN_NS / 2);
-        assert_eq!(count_spins(SPIN_NS / 2), 100);
+            polled.count() as u64 * 100 / ARRIVALS
+        }
+    }
+
+    fn with_wake_up(polls: bool) -> u64 {
+        50_000 + 60_000 * u64::from(!polls)
     }
 
     #[test]
-    fn backs_off_after_preemption() {
-        let mut policy = SpinPolicy::default();
-        policy.on_empty_poll(PREEMPTED_NS - 1, SECOND);
-        policy.on_work(SECOND);
-        assert!(policy.should_spin(SECOND));
-        policy.on_empty_poll(PREEMPTED_NS, SECOND);
-        for (at, expected) in [(0, false), (BACKOFF_MIN_NS - 1, false), (BACKOFF_MIN_NS, true)] {
-            policy.on_work(SECOND + at);
-            assert_eq!(policy.should_spin(SECOND + at), expected, "after {at}");
-        }
+    fn polls_only_while_that_raises_the_rate() {
+        let mut load = Load::new(true);
+        assert!(load.run(with_wake_up) >= 97);
+        assert!(load.run(|_| 100_000) <= 10);
+        assert!(load.run(with_wake_up) >= 90);
+        assert!(load.run(|polls| 100_000 + 20_000 * u64::from(polls)) <= 10);
+    }
+
+    #[test]
+    fn random_arrivals_are_rarely_polled_for() {
+        let (mut load, mut rng) = (Load::new(true), Rng::new(1));
+        let mut exponential = |_| (-f64::ln(f64::from(1 + rng.below(10_000)) / 10_000.0) * 200_000.0) as u64;
+        assert!((0..10).map(|_| load.run(&mut exponential)).sum::<u64>() <= 10 * 5);
+    }
+
+    #[test]
+    fn bursts_of_heartbeats_are_not_polled_for() {
+        let (mut load, mut count) = (Load::new(true), 0u32);
+        load.run(with_wake_up);
+        let next_gap_ns = |_| {
+            count += 1;
+            if count % 20 == 1 {
+                150_000_000
+            } else {
+                50_000
+            }
+        };
+        assert_eq!(load.run(next_gap_ns), 0);
+    }
+
+    #[test]
+    fn never_polls_without_a_spare_cpu() {
+        assert_eq!(Load::new(false).run(with_wake_up), 0);
+    }
+
+    #[test]
+    fn a_spin_ends_and_backs_off_after_preemption() {
+        let mut load = Load::new(true);
+        load.run(with_wake_up);
+        let Load { mut policy, now_ns, .. } = load;
+        assert!(policy.should_spin(now_ns) && !policy.should_spin(now_ns + SPIN_NS));
+        policy.on_empty_poll(PREEMPTED_NS - 1, now_ns);
+        assert!(policy.should_spin(now_ns));
+        policy.on_empty_poll(PREEMPTED_NS, now_ns);
+        assert!(!policy.should_spin(now_ns));
     }
 
     #[test]
     fn backoff_grows_and_resets() {
-        let mut policy = SpinPolicy::default();
-        let mut now = SECOND;
+        let mut policy = SpinPolicy::new(true);
+        let mut now = BACKOFF_MAX_NS;
         let backoff = |now: u64, policy: &mut SpinPolicy| {
             policy.on_empty_poll(PREEMPTED_NS, now);
             policy.backoff_until_ns - now

@@ -69,11 +69,13 @@ impl ReadBudget {
         self.slice_bytes = self.slice_bytes.max(LINK_SLICE_BYTES_MIN);
     }
 
-    /// Estimates the payload size from `count` new bytes and the connection's total message count.
-    pub(crate) fn record_messages(&mut self, count: usize, messages: u64) {
+    /// Estimates the payload size from `count` new bytes and the connection's total message count. Returns the number of new
+    /// messages.
+    pub(crate) fn record_messages(&mut self, count: usize, messages: u64) -> u64 {
         let new = messages.saturating_sub(self.messages);
         self.messages = messages;
         self.has_large_payloads = count as u64 > new.saturating_mul(BORROW_MIN as u64);
+        new
     }
 
     /// Records that a read returned `count` of `requested` bytes and took `duration_ns` to process.
