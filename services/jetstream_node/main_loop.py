@@ -108,8 +108,9 @@ class JetStreamService:
             look_up=self._look_up,
             machine=core.meta.machine if operators.has_dynamic_resolver and not operators.is_full else None,
         )
-        self._monitoring = build_monitoring(core, api, router, server_info(options, plan.identity), self._loading)
-        self._raft_connections: RaftConnections | None = None
+        self._raft_connections = raft = _build_raft_connections(plan, resources, standalone=core.settings.standalone)
+        info = server_info(options, plan.identity)
+        self._monitoring = build_monitoring(core, api, router, info, self._loading, raft.report if raft else list)
         self._resolver: AccountRelay | None = None
         system = system_account(options)
         if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
@@ -177,11 +178,7 @@ class JetStreamService:
         core = self._core
         if not core.settings.standalone:
             nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.transfers)
-        if (cluster := self._plan.options.cluster) and not (core.settings.standalone or self._plan.is_separate):
-            from services.jetstream_node.transport.raft_connections import RaftConnections
-
-            engine, log = core.resources.engine, core.resources.log
-            self._raft_connections = RaftConnections(LinkDialer(self._plan, log), engine, cluster.tls, log)
+        if self._raft_connections is not None:
             nursery.start_soon(self._raft_connections.run, core.publisher.subjects.raft(core.leaders.local_id))
         if core.nodes.local.has_gateway and (system := core.publisher.system) is not None:
             subjects = core.publisher.subjects
@@ -376,3 +373,12 @@ class JetStreamService:
             nursery.start_soon(self._node.transfer_leadership)
         if self._plan.is_separate and info.reloaded_ns > before.reloaded_ns and self._channel is not None:
             self._channel.send(RequestReload(request_id=0))
+
+
+def _build_raft_connections(plan: RolePlan, resources: NodeResources, *, standalone: bool) -> RaftConnections | None:
+    """A router can pass a socket only to a role under the same supervisor."""
+    if plan.options.cluster is None or standalone or plan.is_separate:
+        return None
+    from services.jetstream_node.transport.raft_connections import RaftConnections  # Lazy import: it loads TLS.
+
+    return RaftConnections(LinkDialer(plan, resources.log), resources.engine, plan.options.cluster.tls, resources.log)

@@ -5,6 +5,8 @@ The structs here are only for `node` and `service`. Every other part receives th
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec import Struct
 
 from services.jetstream_node.api.handlers.backups import BackupHandlers
@@ -75,6 +77,7 @@ from services.jetstream_node.transport.requester import Requester
 from services.jetstream_node.transport.router_link import RouterLink
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
+from services.shared.system.reports import RaftConnection
 from services.shared.system.server_info import ServerInfo
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 
@@ -368,7 +371,12 @@ def build_api(core: Core) -> Api:
 
 
 def build_monitoring(
-    core: Core, api: Api, router: RouterLink, info: ServerInfo, loading: AccountLoading
+    core: Core,
+    api: Api,
+    router: RouterLink,
+    info: ServerInfo,
+    loading: AccountLoading,
+    list_connections: Callable[[], list[RaftConnection]],
 ) -> SystemEndpoints:
     """Construct the monitoring and maintenance endpoints."""
     accounts, machine, leaders = core.registry.accounts, core.meta.machine, core.leaders
@@ -390,7 +398,9 @@ def build_monitoring(
         core.publisher.system,
         info,
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
-        GroupReporter(core.store, machine, core.nodes, leaders, health, inspector, core.info_builder.context),
+        GroupReporter(
+            core.store, machine, core.nodes, leaders, health, inspector, core.info_builder.context, list_connections
+        ),
         StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.transfers, core.rpc),
         log=core.resources.log,

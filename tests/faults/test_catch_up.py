@@ -14,7 +14,7 @@ from tests.kit.console import column, load_page
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
-from tests.kit.monitoring import get
+from tests.kit.monitoring import count_cluster_bytes, get
 from tests.kit.small_disks import small_disk
 
 MIB: Final = 1 << 20
@@ -36,9 +36,8 @@ async def publish(js: JetStreamClient, mib: int) -> None:
 
 
 async def received_mib(cluster: JetStreamCluster) -> int:
-    """Return what the wiped node has read from its routes."""
-    routes = (await get(cluster.servers[WIPED], "/routez")).json().get("routes", [])
-    return sum(route["in_bytes"] for route in routes) // MIB
+    """Return what the wiped node has read from the other nodes."""
+    return await count_cluster_bytes(cluster.servers[WIPED], "received") // MIB
 
 
 async def describe_wiped(js: JetStreamClient) -> dict[str, Any]:

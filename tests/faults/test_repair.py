@@ -16,7 +16,7 @@ from tests.conformance.jetstream.test_snapshots import take_snapshot
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, ENCRYPTED_NODE, JetStreamCluster, jetstream_cluster
-from tests.kit.monitoring import get
+from tests.kit.monitoring import count_cluster_bytes, get
 from tests.kit.mqtt import mqtt_block, mqtt_clients
 from tests.kit.servers import find_natsfleet
 
@@ -175,9 +175,8 @@ async def test_repair_of_a_block_transfers_little_and_causes_no_election(tmp_pat
         await cluster.start(follower)
         await wait_for_metric(cluster, follower, "repaired_messages_total", at_least=missing // len(payload))
         await cluster.wait_caught_up("KEPT", via=leader)
-        routes = (await get(cluster.servers[follower], "/routez")).json()["routes"]
-        transferred = sum(route["in_bytes"] + route["out_bytes"] for route in routes)
-        print(f"{transferred} bytes on the routes repaired {missing} bytes of a stream of {STREAM_MIB} MiB")
+        transferred = sum([await count_cluster_bytes(cluster.servers[follower], way) for way in ("received", "sent")])
+        print(f"{transferred} bytes between the nodes repaired {missing} bytes of a stream of {STREAM_MIB} MiB")
         assert missing <= transferred < STREAM_MIB * MIB // 100
         assert block.stat().st_size == size
         after = await cluster.cluster_info("KEPT", via=leader)

@@ -46,3 +46,10 @@ async def get(server: Server, path: str, *, method: str = "GET", tls: ssl.SSLCon
         while server.kind is ServerKind.NATS_SERVER and SPURIOUS_NOT_READY in response.text:
             response = await client.request(method, url)
         return Page(response.status_code, response.headers, response.text)
+
+
+async def count_cluster_bytes(server: Server, direction: str) -> int:
+    """Return what a node has `received` or `sent` on its routes and its Raft connections."""
+    names = tuple(f"natsfleet_{kind}_{direction}_bytes_total{{" for kind in ("route", "raft_connection"))
+    lines = (await get(server, "/metrics")).text.splitlines()
+    return int(sum(float(line.rpartition(" ")[2]) for line in lines if line.startswith(names)))

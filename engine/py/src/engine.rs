@@ -414,6 +414,11 @@ impl ForwardingEngine {
         self.query(py, |event_loop| Out(event_loop.engine().route_views()))
     }
 
+    /// Returns a jetstream_node's connections to its peers.
+    fn raft_connections(&self, py: Python<'_>) -> PyResult<Out<Vec<ConnectionView>>> {
+        self.query(py, |event_loop| Out(event_loop.engine().raft_connection_views()))
+    }
+
     /// Returns all gateway connections.
     fn gateways(&self, py: Python<'_>) -> PyResult<Out<Vec<ConnectionView>>> {
         self.query(py, |event_loop| Out(event_loop.engine().gateway_views()))

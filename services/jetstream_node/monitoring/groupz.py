@@ -29,6 +29,7 @@ from services.shared.system.reports import (
     Group,
     JetStreamReport,
     Process,
+    RaftConnection,
     ReadCounters,
     Replica,
     StreamName,
@@ -57,7 +58,9 @@ class GroupReporter:
         health: HealthMonitor,
         inspector: Inspector,
         context: ClusterContext | None,
+        list_connections: Callable[[], list[RaftConnection]],
     ) -> None:
+        self._list_connections = list_connections
         self._context = context
         self._inspector = inspector
         self._store = store
@@ -118,6 +121,7 @@ class GroupReporter:
             disk=self._disk,
             reads=self._reads,
             elections=self._leaders.elections_won,
+            raft_connections=self._list_connections(),
             cluster_protocol=CLUSTER_PROTOCOL,
             store_format=self._machine.store_format,
             can_finalize=self._machine.has_held_streams

@@ -7,7 +7,7 @@ each admits only the key that its router has accepted (`docs/design/raft-connect
 from __future__ import annotations
 
 import socket
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from services.shared.net.raft_handover import RAFT_ROLE, PassedConnection, RaftP
 from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
 from services.shared.role_link.dialer import REDIAL_S, LinkDialer
 from services.shared.role_link.info import link_handover
+from services.shared.system.reports import RaftConnection
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -29,6 +30,19 @@ PING_INTERVAL_NS: Final = 1_000_000_000
 PINGS_MAX: Final = 2
 """A connection that has output is closed when this many pings have gone unanswered."""
 _UNCHECKED_HOST: Final = "raft"
+"""The pinned key identifies the peer, so the name in the TLS handshake does not matter."""
+_USUAL_ENDS: Final = (
+    CloseReason.CLIENT_CLOSED,
+    CloseReason.ROUTE_REMOVED,
+    CloseReason.READ_ERROR,
+    CloseReason.WRITE_ERROR,
+)
+"""These follow from a restart or a reload of one of the two nodes."""
+
+
+class _Served(NamedTuple):
+    scope: trio.CancelScope
+    peer: RaftPeer
 
 
 class RaftConnections:
@@ -39,7 +53,7 @@ class RaftConnections:
         self._engine = engine
         self._log = log
         self.tls = tls
-        self._open: dict[int, tuple[trio.CancelScope, RaftPeer]] = {}
+        self._served: dict[int, _Served] = {}
 
     async def run(self, subject: str) -> None:
         """Take connections until cancelled. `subject` is the one on which this node receives Raft packets."""
@@ -76,7 +90,7 @@ class RaftConnections:
             self._engine.adopt(fd, admission, initial_output=greeting, received=layers.received, tls=layers.tls)
             self._log.info(f"JetStream: Raft connection to {peer.server_name} created")
             with trio.CancelScope() as scope:
-                self._open[cid] = scope, peer
+                self._served[cid] = _Served(scope, peer)
                 await trio.lowlevel.wait_readable(offer)
                 self._engine.close(cid, CloseReason.ROUTE_REMOVED)
 
@@ -95,11 +109,17 @@ class RaftConnections:
             return await stream.start_tls(session)
         raise TlsHandshakeError("i/o timeout")
 
+    def report(self) -> list[RaftConnection]:
+        """Describe the connections that are in use."""
+        return [
+            RaftConnection(served.peer.server_name, view.cid, view.traffic.in_bytes, view.traffic.out_bytes)
+            for view in self._engine.raft_connections()
+            if (served := self._served.get(view.cid)) is not None
+        ]
+
     def on_closed(self, event: ConnectionClosed) -> None:
         """Handle the end of a connection. The router then dials again."""
-        scope, peer = self._open.pop(event.cid)
+        scope, peer = self._served.pop(event.cid)
         scope.cancel()
         text = f"JetStream: Raft connection to {peer.server_name} closed: {event.reason.text}"
-        is_usual = event.reason in (CloseReason.CLIENT_CLOSED, CloseReason.ROUTE_REMOVED)
-        is_reset = event.reason in (CloseReason.READ_ERROR, CloseReason.WRITE_ERROR)
-        (self._log.info if is_usual or is_reset else self._log.warn)(text)
+        (self._log.info if event.reason in _USUAL_ENDS else self._log.warn)(text)

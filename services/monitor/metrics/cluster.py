@@ -7,7 +7,15 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 
 from services.monitor.metrics.exposition import ROWS_MAX, counter, gauge
-from services.shared.system.reports import AccountBackup, Disk, Group, JetStreamReport, LongSteps, RouterReport
+from services.shared.system.reports import (
+    AccountBackup,
+    Disk,
+    Group,
+    JetStreamReport,
+    LongSteps,
+    RaftConnection,
+    RouterReport,
+)
 
 
 def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
@@ -68,6 +76,7 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
     stale = [({"reason": "no-leader"}, report.reads.no_leader), ({"reason": "mirror"}, report.reads.mirror)]
     yield counter("natsfleet_jetstream_stale_reads_total", "Possibly stale direct gets.", stale)
     yield counter("natsfleet_jetstream_refused_reads_total", "Refused direct gets.", report.reads.refused)
+    yield from _collect_raft_connections(report.raft_connections)
     yield from _collect_backups(report.backups)
     for meta in report.groups[:1]:
         nodes = [({"node": name}, name in report.reachable) for name in meta.peers]
@@ -76,6 +85,14 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
             "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", _has_quorum(meta, report)
         )
     yield from _collect_streams(report)
+
+
+def _collect_raft_connections(connections: list[RaftConnection]) -> Iterator[Metric]:
+    rows = [({"remote": each.remote, "cid": str(each.cid)}, each) for each in connections[:ROWS_MAX]]
+    received = [(labels, each.received_bytes) for labels, each in rows]
+    yield counter("natsfleet_raft_connection_received_bytes_total", "Bytes received from a JetStream peer.", received)
+    sent = [(labels, each.sent_bytes) for labels, each in rows]
+    yield counter("natsfleet_raft_connection_sent_bytes_total", "Bytes sent to a JetStream peer.", sent)
 
 
 def _collect_backups(backups: list[AccountBackup]) -> Iterator[Metric]:

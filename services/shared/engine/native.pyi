@@ -263,6 +263,8 @@ class ForwardingEngine:
         """Returns all open clients, or those among `cids` that are still open."""
     def routes(self) -> list[ConnectionView]:
         """Returns all route connections."""
+    def raft_connections(self) -> list[ConnectionView]:
+        """Returns a jetstream_node's connections to its peers."""
     def gateways(self) -> list[ConnectionView]:
         """Returns all gateway connections."""
     def gateway_accounts(self, cid: int) -> list[GatewayAccountView]:

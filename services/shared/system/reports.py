@@ -342,6 +342,15 @@ class AccountBackup(msgspec.Struct, frozen=True):
     is_overdue: bool
 
 
+class RaftConnection(msgspec.Struct, frozen=True):
+    """A connection between this node's JetStream role and that of the server `remote`."""
+
+    remote: str
+    cid: int
+    received_bytes: int
+    sent_bytes: int
+
+
 class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `GROUPZ`."""
 
@@ -354,6 +363,7 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     disk: Disk = Disk()
     reads: ReadCounters = ReadCounters()
     elections: int = 0
+    raft_connections: list[RaftConnection] = []
     cluster_protocol: int = 0
     store_format: int = 0
     can_finalize: bool = False

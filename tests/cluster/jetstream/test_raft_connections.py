@@ -11,7 +11,7 @@ from tests.kit.deployments import ROUTE_PASSWORD, deployment
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import fault_proxy_to
 from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
-from tests.kit.monitoring import get
+from tests.kit.monitoring import count_cluster_bytes, get
 from tests.kit.servers import ServerKind
 
 PAYLOAD = b"a secret order" * 4000
@@ -86,6 +86,7 @@ async def test_packets_bypass_the_routers_with_the_protection_of_a_route(tmp_pat
     async with proxied_cluster(tmp_path, has_tls=has_tls) as cluster:
         await cluster.wait_connected()
         await cluster.wait_direct()
+        assert await count_cluster_bytes(cluster.fleet["n1"], "sent") > MESSAGES * len(PAYLOAD)
         for name in cluster.names:  # The proxies record only what the dialers send.
             await cluster.transfer_leadership("ORDERS", to=name, via=name)
             async with cluster.client(name) as js:

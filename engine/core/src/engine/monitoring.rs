@@ -64,6 +64,11 @@ impl Engine {
         cids.iter().filter_map(|&cid| self.conns.conn_view(cid)).collect()
     }
 
+    /// Returns views of the Raft connections that are in use.
+    pub fn raft_connection_views(&self) -> Vec<ConnectionView> {
+        self.router.raft_connections.slots().filter_map(|slot| self.conns.get(slot)).map(to_view).collect()
+    }
+
     /// Returns views of all routes.
     pub fn route_views(&self) -> Vec<ConnectionView> {
         self.routes

@@ -175,7 +175,10 @@ impl Engine {
     fn handle_raft_frame(&mut self, slot: u32, frame: Frame<'_>, now_ns: u64) {
         match frame {
             Frame::Message(message) => {
-                self.conns.get_mut(slot).into_iter().for_each(|conn| conn.traffic.in_msgs += 1);
+                if let Some(conn) = self.conns.get_mut(slot) {
+                    conn.traffic.in_msgs += 1;
+                    conn.traffic.in_bytes += message.body.len() as u64;
+                }
                 RaftConnections::to_record(&message).inspect(|record| self.router.enqueue(0, record));
             }
             Frame::Subscribe { subject, .. } => self.router.raft_connections.add(slot, subject),

@@ -320,6 +320,8 @@ impl RouterLink {
             Some(at) => conn.out.push_borrowed(at, record.tail.len()),
             None => conn.out.push(record.tail),
         }
+        conn.traffic.out_msgs += 1;
+        conn.traffic.out_bytes += (record.headers.len() + record.payload.len()) as u64;
         output.mark_dirty(conn, slot);
         true
     }

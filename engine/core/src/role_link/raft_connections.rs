@@ -31,6 +31,10 @@ impl RaftConnections {
         self.0.iter().find(|connection| *connection.subject == *subject).map(|connection| connection.slot)
     }
 
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u32> + '_ {
+        self.0.iter().map(|connection| connection.slot)
+    }
+
     /// Returns a received message as input for the stream worker.
     pub(crate) fn to_record<'a>(message: &RoutedMessage<'a>) -> Option<Record<'a>> {
         let (headers, payload) = message.body.split_at_checked(message.header_bytes.unwrap_or(0))?;

@@ -137,6 +137,7 @@ def test_every_metric_is_documented() -> None:
     replica = {"leader": "a", "followers": [{"name": "b", "is_current": True}]}
     group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica}
     groupz = {"name": "a", "reachable": {}, "groups": [group, group | {"stream": "S"}]}
+    groupz["raft_connections"] = [{"remote": "b", "cid": 5, "received_bytes": 1, "sent_bytes": 2}]
     groupz["backups"] = [{"account": "A", "age_s": 1, "has_backup": True, "is_overdue": False}]
     mqtt = ("connections", "received_qos0", "received_qos1", "received_qos2", "store_failures", "protocol_errors")
     expvarz = {"engine": ENGINE, "mqtt": dict.fromkeys(mqtt, 0)}
