@@ -161,9 +161,9 @@ impl Watch<'_> {
         }
         // The peer that we are waiting for may need this CPU.
         std::thread::yield_now();
-        let now_ns = self.0.elapsed_ns();
+        let (has_work, now_ns) = (waker.wait_or(sockets, Some(Duration::ZERO)), self.0.elapsed_ns());
         spin.on_empty_poll(now_ns - from_ns, now_ns);
-        waker.wait_or(sockets, Some(Duration::ZERO))
+        has_work
     }
 
     /// Runs the loop once.

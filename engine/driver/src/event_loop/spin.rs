@@ -14,6 +14,8 @@ const SERIES_MIN: u32 = 32;
 const TRIAL_ARRIVALS: u32 = 128;
 /// Polling must raise the rate by this share.
 const GAIN_MIN: f64 = 0.08;
+/// It must also save this share of the time that the thread spends on it.
+const SAVING_MIN: f64 = 0.2;
 /// The policy changes after this many comparisons in a row have contradicted it.
 const CONTRADICTIONS_MAX: u32 = 3;
 /// The bounds of the number of trials between two probes of the other way. Each probe that confirms the policy doubles it.
@@ -31,6 +33,16 @@ struct Trial {
     arrivals: u32,
     messages: u64,
     duration_ns: u64,
+    polled_ns: u64,
+}
+
+impl Trial {
+    /// Returns whether this trial with polling was enough faster than one without.
+    fn beats(&self, sleeping: &Self) -> bool {
+        let needed_without_ns = sleeping.duration_ns as f64 * self.messages as f64 / sleeping.messages.max(1) as f64;
+        let saved_ns = needed_without_ns - self.duration_ns as f64;
+        saved_ns > f64::max(GAIN_MIN * self.duration_ns as f64, SAVING_MIN * self.polled_ns as f64)
+    }
 }
 
 /// Times are nanoseconds on the thread's clock.
@@ -39,8 +51,8 @@ pub(super) struct SpinPolicy {
     is_allowed: bool,
     prefers_polling: bool,
     trial: Trial,
-    /// The messages per nanosecond in the last trial of the preferred way.
-    preferred_rate: f64,
+    /// The last trial of the preferred way.
+    reference: Trial,
     contradictions: u32,
     probe_interval: u32,
     trials_until_probe: u32,
@@ -80,15 +92,14 @@ impl SpinPolicy {
 
     fn end_trial(&mut self) {
         let trial = std::mem::take(&mut self.trial);
-        let rate = trial.messages as f64 / trial.duration_ns.max(1) as f64;
         if trial.polls == self.prefers_polling {
-            self.preferred_rate = rate;
+            self.reference = trial;
             self.trial.polls = self.prefers_polling != (self.trials_until_probe == 0);
             self.trials_until_probe = self.trials_until_probe.saturating_sub(1);
             return;
         }
-        let (polling, sleeping) = if trial.polls { (rate, self.preferred_rate) } else { (self.preferred_rate, rate) };
-        if (polling > sleeping * (1.0 + GAIN_MIN)) == self.prefers_polling {
+        let is_polling_better = if trial.polls { trial.beats(&self.reference) } else { self.reference.beats(&trial) };
+        if is_polling_better == self.prefers_polling {
             (self.contradictions, self.trials_until_probe) = (0, self.probe_interval);
             self.probe_interval = (self.probe_interval * 2).min(PROBE_INTERVAL_MAX);
         } else if self.contradictions + 1 < CONTRADICTIONS_MAX {
@@ -102,6 +113,7 @@ impl SpinPolicy {
 
     /// Records an empty poll and backs off if it was preempted.
     pub(super) fn on_empty_poll(&mut self, duration_ns: u64, now_ns: u64) {
+        self.trial.polled_ns += duration_ns;
         if duration_ns < PREEMPTED_NS {
             return;
         }
@@ -144,7 +156,11 @@ mod tests {
         fn run(&mut self, mut next_gap_ns: impl FnMut(bool) -> u64) -> u64 {
             let polled = (0..ARRIVALS).filter(|_| {
                 let polls = self.policy.should_spin(self.now_ns);
-                (self.now_ns, self.messages) = (self.now_ns + next_gap_ns(polls), self.messages + 1);
+                let gap_ns = next_gap_ns(polls);
+                (self.now_ns, self.messages) = (self.now_ns + gap_ns, self.messages + 1);
+                if polls {
+                    self.policy.on_empty_poll(gap_ns.min(SPIN_NS), self.now_ns);
+                }
                 self.policy.on_work(self.now_ns, self.messages);
                 polls
             });
@@ -162,6 +178,7 @@ mod tests {
         assert!(load.run(with_wake_up) >= 97);
         assert!(load.run(|_| 100_000) <= 10);
         assert!(load.run(with_wake_up) >= 90);
+        assert!(load.run(|polls| 100_000 + 15_000 * u64::from(!polls)) <= 10);
         assert!(load.run(|polls| 100_000 + 20_000 * u64::from(polls)) <= 10);
     }
 
