@@ -5,6 +5,7 @@ Subjects are formatted as in Go, because configured usernames, monitoring output
 
 from __future__ import annotations
 
+import warnings
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
@@ -15,6 +16,9 @@ from services.shared.identity.teletex import recode_teletex_strings
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate, Name
+
+# Some public roots have the serial number 0. The TLS library accepts them, and `cryptography` would warn on stderr.
+warnings.filterwarnings("ignore", message="Parsed a .*serial number", module=r"services\.")
 
 Attribute: TypeAlias = tuple[str, str | bytes]
 """A subject attribute: dotted OID and value."""

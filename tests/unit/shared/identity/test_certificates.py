@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import datetime
 import hashlib
+import subprocess
+import sys
 
 import pytest
 from cryptography import x509
@@ -17,6 +19,7 @@ from services.shared.identity.certificates import PeerCertificate, parse_certifi
 from services.shared.identity.distinguished_names import parse_name
 from services.shared.identity.errors import CertificateError
 from tests.kit.pki import LOOPBACK, in_latin_1, issue
+from tests.kit.servers import REPOSITORY
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 Rdn = tuple[tuple[x509.ObjectIdentifier, str], ...]
@@ -133,3 +136,15 @@ def test_latin_1_names_are_read_also_in_extensions() -> None:
     assert (certificate.subject, certificate.dns_names) == ("CN=Zürich", ("localhost",))
     assert certificate.cert_sha256 == hashlib.sha256(encoded).hexdigest()
     assert describe(encoded).issuer == "CN=Zürich" and not must_staple(encoded)
+
+
+def test_serial_number_zero_puts_no_python_warning_into_the_log():
+    """Some public roots have that number."""
+    name, day = x509.Name([x509.NameAttribute(Oid.COMMON_NAME, "root")]), datetime.datetime(2020, 1, 1)
+    builder = x509.CertificateBuilder(name, name, KEY.public_key(), 1, day, day)
+    version_and_serial = bytes.fromhex("a003020102 0201")
+    der = builder.sign(KEY, hashes.SHA256()).public_bytes(Encoding.DER)
+    der = der.replace(version_and_serial + b"\1", version_and_serial + b"\0")
+    script = f"from {parse_certificate.__module__} import parse_certificate; print(parse_certificate({der!r}).subject)"
+    result = subprocess.run([sys.executable, "-c", script], cwd=REPOSITORY, capture_output=True, text=True, check=True)
+    assert (result.stdout, result.stderr) == ("CN=root\n", "")
