@@ -1,6 +1,7 @@
 """The connections between the JetStream roles, and the relay through the routers that replaces them."""
 
 import os
+import re
 import signal
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -25,13 +26,14 @@ class ProxiedCluster(JetStreamCluster):
     def __init__(self, fleet, *, has_tls, more):
         super().__init__(fleet)
         self.proxies, self.has_tls, self.more = {}, has_tls, more
+        self.certified_host = "127.0.0.1"
 
     def _cluster_block(self, name):
         urls = ", ".join(f'"nats://route:{ROUTE_PASSWORD}@127.0.0.1:{proxy.port}"' for proxy in self.proxies.values())
         return f"""cluster {{
             name: C, listen: "{self.routes[name]}", advertise: "127.0.0.1:{self.proxies[name].port}", routes: [{urls}]
             authorization {{ user: route, password: "{ROUTE_PASSWORD}", timeout: 10 }}
-            {self.fleet.tls(name) if self.has_tls else ""}
+            {self.fleet.tls(name, host=self.certified_host) if self.has_tls else ""}
             {self.more}
         }}
         """
@@ -102,6 +104,18 @@ async def test_reload_with_a_new_certificate_authenticates_the_connections_again
         await eventually(lambda: cluster.count_events("n2", "n1", "closed"), within_s=RECOVERY_S)
         await cluster.wait_connected(times=2)
         await cluster.wait_direct()
+
+
+async def test_failing_dials_are_logged_once_with_their_cause(tmp_path):
+    async with proxied_cluster(tmp_path, has_tls=True) as cluster:
+        await cluster.wait_connected()
+        cluster.certified_host = "127.0.0.9"
+        for name in cluster.names:
+            cluster.reload(name)
+        warning = r"\[WRN\] The routers relay Raft packets for n\d: .*127\.0\.0\.1"
+        await eventually(lambda: re.search(warning, cluster.fleet.logs()), within_s=RECOVERY_S)
+        assert await cluster.is_relayed()
+        assert len(re.findall(warning, cluster.fleet["n1"].log_text())) <= 2
 
 
 async def test_compressed_routes_keep_the_relay(tmp_path):
