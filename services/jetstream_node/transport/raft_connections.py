@@ -78,7 +78,11 @@ class RaftConnections:
             try:
                 await self._secure(stream, peer)
             except (TlsHandshakeError, TlsError, ValueError, OSError) as error:
-                self._log.warn(f"JetStream: the routers relay Raft packets for {peer.server_name}: {error}")
+                if isinstance(error, TlsHandshakeError) and error.is_disconnect:
+                    # The peer restarts, reloads, or keeps another connection that was dialed at the same time.
+                    self._log.info(f"JetStream: Raft connection to {peer.server_name} closed: {error}")
+                else:
+                    self._log.warn(f"JetStream: the routers relay Raft packets for {peer.server_name}: {error}")
                 return
             fd, layers = stream.detach(peer.received)
             admission = replace(
