@@ -123,8 +123,12 @@ impl Replica {
     /// Requires a fresh response before the replica on `node` counts as current, since the node may have returned with
     /// a different disk.
     pub fn mark_unconfirmed(&mut self, node: u32, ctx: &mut Context<'_>) {
-        let followers = self.leader_state_mut().into_iter().flat_map(|leader_state| &mut leader_state.followers);
-        followers.filter(|progress| progress.peer.node == node).for_each(|progress| progress.confirmed = false);
+        if let Some(leader_state) = self.leader_state_mut() {
+            leader_state.round += 1;
+            for progress in leader_state.followers.iter_mut().filter(|progress| progress.peer.node == node) {
+                (progress.confirmed, progress.return_round) = (false, leader_state.round);
+            }
+        }
         self.wake(ctx);
     }
 

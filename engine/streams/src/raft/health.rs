@@ -1,7 +1,8 @@
 //! Replica health: whether a replica counts towards its group's durability.
 
+use super::progress::Progress;
 use super::replica::{RaftState, Replica};
-use super::types::{GroupId, PeerId};
+use super::types::GroupId;
 use super::MultiRaft;
 use crate::wal::WalFiles;
 
@@ -63,10 +64,12 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Followers time out up to a heartbeat interval before this node does. After a silence, the first packets can be
     /// old ones that were queued ahead of the news of an election.
     pub fn is_isolated(&self, group: GroupId, now_ns: u64) -> bool {
-        let is_in_contact = |peer: PeerId| self.nodes.is_in_contact(peer.node, now_ns, self.settings.heartbeat_ns);
-        self.replicas
-            .get(&group)
-            .is_some_and(|replica| replica.leader_state().is_none() || !replica.members().has_quorum(is_in_contact))
+        let Some(replica) = self.replicas.get(&group) else { return false };
+        let Some(leader_state) = replica.leader_state() else { return true };
+        !replica.members().has_quorum(|peer| {
+            self.nodes.is_in_contact(peer.node, now_ns, self.settings.heartbeat_ns)
+                && leader_state.map_progress_or(peer, true, Progress::still_follows)
+        })
     }
 
     /// The replicas on this node that are not caught-up voters with a leader.

@@ -282,7 +282,7 @@ impl Replica {
             && leader_state
                 .followers
                 .iter()
-                .all(|progress| progress.confirmed && progress.matched == last || !alive(progress.peer))
+                .all(|progress| progress.confirmed && progress.still_follows() && progress.matched == last || !alive(progress.peer))
     }
 
     fn quiesce(&mut self, ctx: &mut Context<'_>) {

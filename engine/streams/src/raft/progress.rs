@@ -64,6 +64,8 @@ pub struct Progress {
     pub answered_ns: Option<u64>,
     /// The follower has confirmed `matched` since its node last reconnected.
     pub confirmed: bool,
+    /// The first heartbeat round that began after its node last reconnected.
+    pub return_round: u64,
     /// Latest ReadIndex round that the follower acknowledged; at most the leader's.
     pub round: u64,
     /// Commit index last sent to the follower; at most the leader's.
@@ -80,6 +82,12 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Returns whether the follower has accepted this leader since its node last reconnected. The node's heartbeats do not
+    /// show that, because a node that has left the group meanwhile sends them too.
+    pub fn still_follows(&self) -> bool {
+        self.round >= self.return_round
+    }
+
     /// Starts probing a follower at `last`.
     pub fn new(peer: PeerId, last: u64, now_ns: u64) -> Self {
         Self {
@@ -89,6 +97,7 @@ impl Progress {
             last_contact_ns: now_ns,
             answered_ns: None,
             confirmed: false,
+            return_round: 0,
             round: 0,
             sent_commit: 0,
             state: ProgressState::Probe { sent: false },
