@@ -120,7 +120,8 @@ async def test_stream_after_a_lost_meta_entry_does_not_take_over_the_files_of_an
     segment.write_bytes(segment.read_bytes().replace(b"the lost entry", b"THE LOST ENTRY", 1))
     await cluster.start().wait_for_log("n1", "meta group lost its quorum and resumes")
     await cluster.seed("THIRD")
-    assert sum(path.read_bytes().count(b"order 20") for path in store.glob("quarantine/*/*.blk")) == 2
+    # The byte after "order 2" can be any, so a block may have this text twice.
+    assert [b"order 20" in path.read_bytes() for path in store.glob("quarantine/*/*.blk")] == [True, True]
     fleet.kill("n1")
     await cluster.start().check_serving("THIRD")
 

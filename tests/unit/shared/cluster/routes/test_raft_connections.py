@@ -14,6 +14,7 @@ from services.shared.cluster.routes.handshake import RaftAgreed
 from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.raft_connections import RaftConnections
 from services.shared.net.raft_handover import receive_connection
+from tests.kit.eventually import eventually
 
 
 def build_connections(server_id, warnings):
@@ -80,12 +81,10 @@ async def test_failing_dials_warn_once_and_a_reload_ends_their_backoff(autojump_
         add_offer(connections, stack)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connections.maintain, "M", dial)
-            await trio.sleep(100)
-            before = len(dials)
+            await eventually(lambda: len(dials) == 8, within_s=120)
             connections.close_all()
-            await trio.sleep(3)
+            await eventually(lambda: len(dials) > 8, within_s=3)
             nursery.cancel_scope.cancel()
         connections._offer.close()
-    assert dials[before - 1] - dials[before - 2] >= RETRY_MAX_S
-    assert len(dials) > before
+    assert dials[7] - dials[6] >= RETRY_MAX_S
     assert warnings == ["The routers relay Raft packets for peer: refused"]
