@@ -25,7 +25,7 @@ impl RaftConnections {
         self.0.retain(|connection| connection.slot != slot);
     }
 
-    /// Returns the slot for a subject. If both nodes have dialed, the same one of the two keeps the packets in order.
+    /// Returns the slot for a subject. While a connection replaces another, the older one is used until it closes.
     #[inline]
     pub(crate) fn find(&self, subject: &[u8]) -> Option<u32> {
         self.0.iter().find(|connection| *connection.subject == *subject).map(|connection| connection.slot)

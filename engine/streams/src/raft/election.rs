@@ -121,7 +121,7 @@ impl Replica {
     }
 
     /// Requires a fresh response before the replica on `node` counts as current, since the node may have returned with
-    /// a different disk.
+    /// a different disk. The new heartbeat round tells that response from those that have waited in a buffer.
     pub fn mark_unconfirmed(&mut self, node: u32, ctx: &mut Context<'_>) {
         if let Some(leader_state) = self.leader_state_mut() {
             leader_state.round += 1;

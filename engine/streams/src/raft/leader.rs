@@ -282,7 +282,8 @@ impl Replica {
             && leader_state
                 .followers
                 .iter()
-                .all(|progress| progress.confirmed && progress.still_follows() && progress.matched == last || !alive(progress.peer))
+                .filter(|progress| alive(progress.peer))
+                .all(|progress| progress.confirmed && progress.still_follows() && progress.matched == last)
     }
 
     fn quiesce(&mut self, ctx: &mut Context<'_>) {
