@@ -353,6 +353,7 @@ def build_api(core: Core) -> Api:
         publisher,
         settings,
         log,
+        store=store,
         reads=core.reads,
         claims=core.claims,
         terms=RequestTerms(store, core.leaders, core.transfers),

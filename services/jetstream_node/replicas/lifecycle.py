@@ -14,6 +14,7 @@ from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from services.jetstream_node.storage.proposal import Proposal
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
@@ -263,42 +264,52 @@ class StreamLifecycle:
         """Return the index of `stream.consumers`. Both are empty unless the stream is served."""
         return self._indexes.get(stream.group) or ConsumerIndex()
 
-    async def create_consumer(
+    def propose_consumer(
         self, account: Account, stream: Stream, config: ConsumerConfig, *, name: str, created: str
-    ) -> ConsumerView:
-        """Create or update a consumer and return its state."""
+    ) -> Proposal[ConsumerView]:
+        """Return the proposal that creates or updates a consumer. Its result is the consumer's state."""
         before = stream.consumers.get(name)
         created = before.created if before else created
         index = self.consumer_index(stream)
         command = commands.CreateConsumer(name, ConsumerConfigJson(encode_struct(config)), created)
         index.add_pending(name, config)
-        try:
-            view = await self._store.execute(stream.group, command)
-        finally:
+
+        def on_commit(view: ConsumerView) -> ConsumerView:
             index.remove_pending(name)
+            self._register_consumer(account, stream, Consumer(name, config, created, view.watch), before=before)
+            return view
+
+        return Proposal(stream.group, command, on_commit, lambda: index.remove_pending(name))
+
+    def _register_consumer(
+        self, account: Account, stream: Stream, consumer: Consumer, *, before: Consumer | None
+    ) -> None:
+        group, name = stream.group, consumer.name
         self._hold_output()
-        if stream.group not in self._served:
+        if group not in self._served:
             raise ApiError(ErrorCode.UNAVAILABLE)  # leadership lost; the new leader serves the consumer
         if before is not None:
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, before))
             self._unwatch(before)
-        consumer = stream.consumers[name] = Consumer(name, config, created, view.watch)
-        self.consumer_index(stream).add(name, config)
-        if stream.group not in self._staged:
+        stream.consumers[name] = consumer
+        self._indexes[group].add(name, consumer.config)
+        if group not in self._staged:
             self._store.subscribe(self._consumer_subscriptions(account, stream, consumer))
             self._watch(account, consumer)
-        self.mark_changed(stream.group)
+        self.mark_changed(group)
         if before is None:
             self._advise(account.number, advisories.consumer_action(stream.name, name, "create"))
-        return view
+
+    def propose_deletion(self, account: Account, stream: Stream, consumer: Consumer) -> Proposal[None]:
+        """Return the proposal that deletes a consumer."""
+        command = commands.DeleteConsumer(consumer.name)
+        return Proposal(stream.group, command, lambda _: self._unregister_consumer(account, stream, consumer.name))
 
     async def delete_consumer(self, account: Account, stream: Stream, consumer: Consumer) -> None:
         """Delete a consumer."""
-        await self._store.execute(stream.group, commands.DeleteConsumer(consumer.name))
-        self.unregister_consumer(account, stream, consumer.name)
+        await self._store.commit(self.propose_deletion(account, stream, consumer))
 
-    def unregister_consumer(self, account: Account, stream: Stream, name: str) -> None:
-        """Clean up after a consumer that was deleted by request or for inactivity."""
+    def _unregister_consumer(self, account: Account, stream: Stream, name: str) -> None:
         consumer = stream.consumers.pop(name, None)
         if consumer is not None:
             self._hold_output()

@@ -273,6 +273,16 @@ class Reconciler:
             if assignment is None or self._leaders.local_id not in assignment.hosts:
                 await self.wait_reconciled(group, timeout_s=math.inf)
 
+    def is_serving(self, assignment: StreamAssignment) -> bool:
+        """Return whether `wait_serving` would return at once."""
+        replica = self._replicas.get(assignment.group)
+        return (
+            replica is not None
+            and replica.is_serving
+            and replica.version >= assignment.version
+            and not replica.open_error
+        )
+
     async def wait_serving(self, group: int, *, timeout_s: float) -> None:
         """Wait until this node serves the stream with its current configuration.
 
@@ -281,13 +291,12 @@ class Reconciler:
         assignment = self._machine.by_group.get(group)
         if assignment is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
+        if self.is_serving(assignment):
+            return
         replica = self._replicas[group]
 
         def is_serving() -> bool:
             return replica.is_serving and replica.version >= assignment.version
-
-        if is_serving() and not replica.open_error:
-            return
 
         def is_done() -> bool:
             is_withheld = replica.is_open and self._is_disabled(group)

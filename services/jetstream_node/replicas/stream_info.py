@@ -88,26 +88,17 @@ class InfoBuilder:
             cluster: ClusterInfo | None = replace(stream_cluster, raft_group=name, desired=None)
         else:
             cluster = await self.cluster_info(stream, consumer)
-        return ConsumerInfo(
-            stream_name=stream.name,
-            name=consumer.name,
-            created=consumer.created,
-            cluster=cluster,
-            config=encode_config(consumer.config, versions=versions),
-            delivered=view.delivered,
-            ack_floor=view.ack_floor,
-            num_ack_pending=view.num_ack_pending,
-            num_redelivered=view.num_redelivered,
-            num_waiting=view.num_waiting,
-            num_pending=view.num_pending,
-            push_bound=view.push_bound,
-            paused=view.paused,
-            pause_remaining=view.pause_remaining,
-            dead_letters=view.dead_letters,
-            ts=now,
-            priority_groups=view.priority_groups,
-            reset_seq=view.reset_seq,
-        )
+        return _build_consumer_info(stream, consumer, view, cluster, now=now, versions=versions)
+
+    def single_replica_consumer_info(
+        self, stream: Stream, consumer: Consumer, view: ConsumerView, *, now: str
+    ) -> ConsumerInfo:
+        """Like `consumer_info` with versions, for a consumer with one replica, which needs no status from Raft."""
+        cluster = None if self.context is None else self._single_replica_info(self.context, stream.group)
+        return _build_consumer_info(stream, consumer, view, cluster, now=now, versions=True)
+
+    def _single_replica_info(self, context: ClusterContext, group: int) -> ClusterInfo:
+        return build_single_replica_info(context, self._leaders.leader_of(group) or self._leaders.local_id)
 
     async def origins(self, stream: Stream) -> Origins:
         """Describe a stream's mirror or sources. Only the leader knows their lag, activity and connection errors."""
@@ -124,7 +115,7 @@ class InfoBuilder:
         if consumer is not None:
             replicas = count_consumer_replicas(consumer.config, stream.config)
         if replicas == 1:
-            info = build_single_replica_info(self.context, self._leaders.leader_of(group) or self._leaders.local_id)
+            info = self._single_replica_info(self.context, group)
         else:
             kind, consumer_name = ("S", "") if consumer is None else ("C", consumer.name)
             name = format_group_name(kind, stream.config, group, replicas=replicas, consumer=consumer_name)
@@ -154,3 +145,28 @@ class InfoBuilder:
         return StreamInfo(
             config=stream.encoded_config, created=stream.created, state=EMPTY_STATE, cluster=cluster, ts=now
         )
+
+
+def _build_consumer_info(
+    stream: Stream, consumer: Consumer, view: ConsumerView, cluster: ClusterInfo | None, *, now: str, versions: bool
+) -> ConsumerInfo:
+    return ConsumerInfo(
+        stream_name=stream.name,
+        name=consumer.name,
+        created=consumer.created,
+        cluster=cluster,
+        config=encode_config(consumer.config, versions=versions),
+        delivered=view.delivered,
+        ack_floor=view.ack_floor,
+        num_ack_pending=view.num_ack_pending,
+        num_redelivered=view.num_redelivered,
+        num_waiting=view.num_waiting,
+        num_pending=view.num_pending,
+        push_bound=view.push_bound,
+        paused=view.paused,
+        pause_remaining=view.pause_remaining,
+        dead_letters=view.dead_letters,
+        ts=now,
+        priority_groups=view.priority_groups,
+        reset_seq=view.reset_seq,
+    )

@@ -16,6 +16,7 @@ import trio
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import AssignmentChange, Seat, StreamAssignment
 from services.jetstream_node.schema.errors import ApiError, invalid_json
+from services.jetstream_node.storage.proposal import Proposal
 from services.jetstream_node.streams.staging import encode_engine_config
 from services.jetstream_node.streams.subjects import DeadLetterSubjects
 from services.shared.engine import operations
@@ -109,6 +110,7 @@ class WorkerClient:
         """Random ID of this run of the process. A restore does not outlive the incarnation that started it."""
         self._request_ids = itertools.count(1)
         self._pending = PendingRequests[object]()
+        self._callbacks: dict[int, Callable[[object], None]] = {}
         self._polled: dict[type, _Polled] = {}
         self.failure = ""
         """The current WAL write error, or an empty string."""
@@ -131,9 +133,9 @@ class WorkerClient:
     ) -> None:
         match event:
             case RequestCompleted(request_id, reply):
-                self._pending.deliver(request_id, reply)
+                self._complete(request_id, reply)
             case RequestFailed(request_id, error):
-                self._pending.deliver(request_id, ApiError(error.err_code, error.description, code=error.code))
+                self._complete(request_id, ApiError(error.err_code, error.description, code=error.code))
             case StreamNotified(group, notification):
                 with Boundary(self._log, "a stream notification"):
                     notify(group, notification)
@@ -155,20 +157,26 @@ class WorkerClient:
             case _:
                 on_event(event)
 
+    def _complete(self, request_id: int, outcome: object) -> None:
+        if (callback := self._callbacks.pop(request_id, None)) is None:
+            self._pending.deliver(request_id, outcome)
+        else:
+            with Boundary(self._log, "the outcome of a stream command"):
+                callback(outcome)
+
+    def _send(self, send: Callable[[int], None], request_id: int) -> None:
+        try:
+            send(request_id)
+        except (ValueError, OverflowError) as error:  # The engine's types cannot hold one of the values.
+            self._complete(request_id, invalid_json(str(error)))
+
     async def _request(self, send: Callable[[int], None], *, is_deferred: bool = False) -> object:
         request_id = next(self._request_ids)
-
-        def submit() -> None:
-            try:
-                send(request_id)
-            except (ValueError, OverflowError) as error:  # The engine's types cannot hold one of the values.
-                self._pending.deliver(request_id, invalid_json(str(error)))
-
         with self._pending.expect(request_id) as outcomes:
             if is_deferred:
-                self._defer(submit)
+                self._defer(partial(self._send, send, request_id))
             else:
-                submit()
+                self._send(send, request_id)
             outcome = await outcomes.next()
         if isinstance(outcome, ApiError):
             raise outcome
@@ -222,6 +230,34 @@ class WorkerClient:
         """Execute a command on a stream that this node leads."""
         BEFORE_PROPOSAL.get()(group)
         return cast("T", await self._request(partial(self._worker.command, group, command), is_deferred=True))
+
+    async def commit(self, proposal: Proposal[T]) -> T:
+        """Execute a proposal and return its result."""
+        try:
+            reply = await self.execute(proposal.group, proposal.command)
+        except BaseException:
+            proposal.on_failure()
+            raise
+        return proposal.on_commit(reply)
+
+    def submit(self, proposal: Proposal[T], on_result: Callable[[T | Exception], None]) -> None:
+        """Like `commit`, for a caller that has no task. `on_result` gets the result or the exception."""
+
+        def on_outcome(outcome: object) -> None:
+            result: T | Exception
+            if isinstance(outcome, ApiError):
+                proposal.on_failure()
+                result = outcome
+            else:
+                try:
+                    result = proposal.on_commit(outcome)
+                except Exception as error:
+                    result = error
+            on_result(result)
+
+        request_id = next(self._request_ids)
+        self._callbacks[request_id] = on_outcome
+        self._defer(partial(self._send, partial(self._worker.command, proposal.group, proposal.command), request_id))
 
     async def query(self, group: int, query: Query[T]) -> T:
         """Run a read-only query on a stream."""

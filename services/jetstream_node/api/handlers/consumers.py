@@ -6,11 +6,12 @@ import math
 from typing import Final
 
 import trio
+from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
-from services.jetstream_node.api.handlers.request import Request, WithHeaders
+from services.jetstream_node.api.handlers.metadata_check import MetadataCheck, UnknownTargetError
+from services.jetstream_node.api.handlers.request import Payload, Request, WithHeaders
 from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
 from services.jetstream_node.consumers import sourcing, validation
 from services.jetstream_node.consumers.defaults import has_default_lifetime
@@ -23,6 +24,7 @@ from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.info import ConsumerInfo
 from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
 from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.storage.proposal import Proposal
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
@@ -40,6 +42,22 @@ from services.shared.wire.stored_formats import SOURCING_FORMAT
 from services.shared.wire.times import ZERO_TIME
 
 ACTIONS: Final = ("", "create", "update")
+
+
+class _Wanted(Struct, frozen=True):
+    """A valid configuration with its defaults, and the consumer that already has its name."""
+
+    stream: Stream
+    index: ConsumerIndex
+    name: str
+    config: ConsumerConfig
+    existing: Consumer | None
+
+    @property
+    def exceeded_limits(self) -> ComingLimits | None:
+        """The `consumer_limits` that the stream is about to get, if the configuration is above them."""
+        coming = self.index.coming_limits
+        return coming if coming is not None and coming.limits.are_exceeded_by(self.config) else None
 
 
 class ConsumerHandlers:
@@ -68,34 +86,47 @@ class ConsumerHandlers:
 
     async def create(self, request: Request) -> WithHeaders:
         """Create or update a consumer. The subject may carry its name and filter subject."""
-        params = self._parse_create(request)
-        config = params.config
-        rest = request.args[1:]
-        if rest:
-            name, subject = rest[0], ".".join(rest[1:])
-            if config.durable_name and config.durable_name != name:
-                raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
-            if subject and config.filter_subjects:
-                raise ApiError(ErrorCode.FILTERS_WITH_SUBJECT_API)
-            if subject and config.filter_subject != subject:
-                raise ApiError(ErrorCode.FILTER_SUBJECT_MISMATCH)
-            config = replace(config, name=name)
-        elif config.durable_name:
-            raise ApiError(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
-        return await self._create(request, replace(params, config=config))
+        return await self._create(request, self._parse_create(request))
 
     async def create_durable(self, request: Request) -> WithHeaders:
         """Handle the legacy `CONSUMER.DURABLE.CREATE` request."""
-        params = self._parse_create(request)
+        return await self._create(request, self._parse_create_durable(request))
+
+    def propose_create(self, request: Request) -> Proposal[Payload] | None:
+        """The proposer of `create`."""
+        return self._propose_single_replica(request, self._parse_create(request))
+
+    def propose_create_durable(self, request: Request) -> Proposal[Payload] | None:
+        """The proposer of `create_durable`."""
+        return self._propose_single_replica(request, self._parse_create_durable(request))
+
+    def _parse_create(self, request: Request) -> bodies.CreateConsumer:
+        params = self._decode_create(request)
+        config = params.config
+        rest = request.args[1:]
+        if not rest:
+            if config.durable_name:
+                raise ApiError(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
+            return params
+        name, subject = rest[0], ".".join(rest[1:])
+        if config.durable_name and config.durable_name != name:
+            raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
+        if subject and config.filter_subjects:
+            raise ApiError(ErrorCode.FILTERS_WITH_SUBJECT_API)
+        if subject and config.filter_subject != subject:
+            raise ApiError(ErrorCode.FILTER_SUBJECT_MISMATCH)
+        return params if config.name == name else replace(params, config=replace(config, name=name))
+
+    def _parse_create_durable(self, request: Request) -> bodies.CreateConsumer:
+        params = self._decode_create(request)
         config = params.config
         if not config.durable_name:
             raise ApiError(ErrorCode.DURABLE_NAME_REQUIRED)
         if config.durable_name != request.args[1]:
             raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
-        config = replace(config, name=config.durable_name)
-        return await self._create(request, replace(params, config=config))
+        return replace(params, config=replace(config, name=config.durable_name))
 
-    def _parse_create(self, request: Request) -> bodies.CreateConsumer:
+    def _decode_create(self, request: Request) -> bodies.CreateConsumer:
         params = decode(request.body or b"{}", bodies.CreateConsumer, strict=self._settings.options.strict)
         action = params.action
         if action not in ACTIONS:
@@ -107,19 +138,20 @@ class ConsumerHandlers:
             raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
         return params
 
-    async def _create(self, request: Request, params: bodies.CreateConsumer) -> WithHeaders:
-        config, action = params.config, params.action
+    def _normalize(self, request: Request, params: bodies.CreateConsumer, *, has_waited: bool = False) -> _Wanted:
+        config = params.config
         if config.num_replicas > 1 and (self._settings.standalone or config.direct):
             raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
-        account, stream, now, read_scope = request.account, request.stream(), request.now, request.read_scope
+        account, stream = request.account, request.stream()
         token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
-        check_identity(stream, config, request.headers)
-        if self._meta.machine.store_format < SOURCING_FORMAT:
-            config = sourcing.adapt_to_format_1(config, stream=stream)
-        config = sourcing.adapt_config(config, stream=stream, token=token)
-        await self._metadata.check(account, stream, config)
+        if config.direct or config.sourcing:
+            check_identity(stream, config, request.headers)
+            if self._meta.machine.store_format < SOURCING_FORMAT:
+                config = sourcing.adapt_to_format_1(config, stream=stream)
+            config = sourcing.adapt_config(config, stream=stream, token=token)
+        self._metadata.check(account, stream, config, has_waited=has_waited)
         name = config.name or token
-        existing, index = stream.consumers.get(name), self._lifecycle.consumer_index(stream)
+        existing = stream.consumers.get(name)
         config = validation.normalize_config(
             config,
             stream=stream.config,
@@ -127,39 +159,81 @@ class ConsumerHandlers:
             pedantic=params.pedantic,
             existing=existing.config if existing else None,
         )
-        if (coming := index.coming_limits) is not None and coming.limits.are_exceeded_by(config):
-            await self._wait_for_limits(stream, index, coming)
+        return _Wanted(stream, self._lifecycle.consumer_index(stream), name, config, existing)
+
+    def _propose_single_replica(self, request: Request, params: bodies.CreateConsumer) -> Proposal[Payload] | None:
+        """Propose a new consumer whose info needs no status from Raft. Every watcher and ordered consumer is one."""
+        wanted = self._normalize(request, params)
+        stream = wanted.stream
+        if wanted.existing or wanted.exceeded_limits or count_consumer_replicas(wanted.config, stream.config) > 1:
+            return None
+
+        def respond(view: ConsumerView) -> Payload:
+            consumer = stream.consumers[wanted.name]
+            info = self._info_builder.single_replica_consumer_info(stream, consumer, view, now=consumer.created)
+            return self._report(request.account, wanted, info)
+
+        return self._propose_new(request, params, wanted).then(respond)
+
+    def _propose_new(self, request: Request, params: bodies.CreateConsumer, wanted: _Wanted) -> Proposal[ConsumerView]:
+        account, stream, config, index = request.account, wanted.stream, wanted.config, wanted.index
+        request.read_scope.check_consumer(config, stream.config)
+        if params.action == "update":
+            raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
+        if not (config.direct or config.sourcing):
+            replicas = count_consumer_replicas(config, stream.config)
+            alike = index.count_with_replicas(replicas, stream.config)
+            self._capacity.check_consumer(account, stream, replicas=replicas, counted=index.counted, alike=alike)
+        _check_workqueue(stream, index, config, name=wanted.name, is_new=True)
+        return self._lifecycle.propose_consumer(account, stream, config, name=wanted.name, created=request.now)
+
+    async def _create(self, request: Request, params: bodies.CreateConsumer) -> WithHeaders:
+        try:
+            wanted = self._normalize(request, params)
+        except UnknownTargetError:
+            await self._metadata.wait_for_target(request.account, params.config)
+            wanted = self._normalize(request, params, has_waited=True)
+        stream = wanted.stream
+        if (coming := wanted.exceeded_limits) is not None:
+            await self._wait_for_limits(stream, wanted.index, coming)
             return await self._create(request, params)
-        read_scope.check_consumer(config, stream.config)
-        if existing is None:
-            if action == "update":
-                raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
-            if not (config.direct or config.sourcing):
-                replicas = count_consumer_replicas(config, stream.config)
-                alike = index.count_with_replicas(replicas, stream.config)
-                self._capacity.check_consumer(account, stream, replicas=replicas, counted=index.counted, alike=alike)
-            _check_workqueue(stream, index, config, name=name, is_new=True)
+        if wanted.existing is None:
+            view = await self._store.commit(self._propose_new(request, params, wanted))
         else:
-            read_scope.check_consumer(existing.config, stream.config)
-            # Like nats-server, a cluster accepts any identical request, which may be a repeat after a lost response.
-            is_exclusive = self._settings.standalone and has_default_lifetime(params.config, config, stream.config)
-            if action == "create" and (is_exclusive or existing.config != config):
-                raise ApiError(ErrorCode.CONSUMER_EXISTS)
-            is_redirected = existing.config.deliver_subject != config.deliver_subject
-            bound = is_redirected and (await self._query_with_interest(account, stream, existing)).push_bound
-            _check_workqueue(stream, index, config, name=name, is_new=False)
-            config = validation.validate_update(existing.config, config, bound=bound)
-        if existing is not None and existing.config == config and not sourcing.resumes_at_ack_floor(config):
-            consumer, view = existing, await self._query(stream, name)
-        else:
-            view = await self._lifecycle.create_consumer(account, stream, config, name=name, created=now)
-            consumer = stream.consumers[name]
-        info = await self._info_builder.consumer_info(stream, consumer, view, now=now, versions=True)
-        if existing is None and (cluster := info.cluster) and cluster.replicas is not None and cluster.leader:
+            view = await self._update(request, params, wanted, wanted.existing)
+        # A repeated request only reads the consumer, which the registry drops if leadership is lost meanwhile.
+        if (consumer := stream.consumers.get(wanted.name, wanted.existing)) is None:
+            raise ApiError(ErrorCode.UNAVAILABLE)
+        info = await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
+        return self._report(request.account, wanted, info)
+
+    async def _update(
+        self, request: Request, params: bodies.CreateConsumer, wanted: _Wanted, existing: Consumer
+    ) -> ConsumerView:
+        account, stream, name, config = request.account, wanted.stream, wanted.name, wanted.config
+        for each in (config, existing.config):
+            request.read_scope.check_consumer(each, stream.config)
+        # Like nats-server, a cluster accepts any identical request, which may be a repeat after a lost response.
+        is_exclusive = self._settings.standalone and has_default_lifetime(params.config, config, stream.config)
+        if params.action == "create" and (is_exclusive or existing.config != config):
+            raise ApiError(ErrorCode.CONSUMER_EXISTS)
+        is_redirected = existing.config.deliver_subject != config.deliver_subject
+        bound = is_redirected and (await self._query_with_interest(account, stream, existing)).push_bound
+        _check_workqueue(stream, wanted.index, config, name=name, is_new=False)
+        config = validation.validate_update(existing.config, config, bound=bound)
+        if existing.config == config and not sourcing.resumes_at_ack_floor(config):
+            return await self._query(stream, name)
+        proposal = self._lifecycle.propose_consumer(account, stream, config, name=name, created=request.now)
+        return await self._store.commit(proposal)
+
+    def _report(self, account: Account, wanted: _Wanted, info: ConsumerInfo) -> WithHeaders:
+        """Send the advisories that depend on a created or updated consumer's info, and return the response."""
+        stream, name, config, is_new = wanted.stream, wanted.name, wanted.config, wanted.existing is None
+        if is_new and (cluster := info.cluster) and cluster.replicas is not None and cluster.leader:
             self._lifecycle.advise(
                 account, advisories.leader_changed(account.name, stream.name, cluster, consumer=name)
             )
-        if info.paused and (existing is None or self._settings.standalone):
+        if info.paused and (is_new or self._settings.standalone):
             self._lifecycle.advise(
                 account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
             )
@@ -230,13 +304,15 @@ class ConsumerHandlers:
         view = await self._query_with_interest(request.account, stream, consumer)
         return await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
 
-    async def delete(self, request: Request) -> Success:
+    async def delete(self, request: Request) -> Payload:
         """Delete a consumer."""
+        return await self._store.commit(self.propose_delete(request))
+
+    def propose_delete(self, request: Request) -> Proposal[Payload]:
+        """The proposer of `delete`."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
-        stream, consumer = request.consumer()
-        await self._lifecycle.delete_consumer(request.account, stream, consumer)
-        return Success()
+        return self._lifecycle.propose_deletion(request.account, *request.consumer()).then(lambda _: Success())
 
     async def pause(self, request: Request) -> PauseResult:
         """Pause delivery until a deadline, or resume it."""

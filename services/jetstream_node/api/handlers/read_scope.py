@@ -88,6 +88,8 @@ class ReadScope:
 
     def check_consumer(self, config: ConsumerConfig, stream: StreamConfig) -> None:
         """Check a valid consumer configuration."""
+        if not self._sets:
+            return
         filters = config.filter_subjects or [config.filter_subject or _ALL]
         if TARGET_KEY in config.metadata:
             self._check_filters(filters, "the filter of a consumer with dead letters")

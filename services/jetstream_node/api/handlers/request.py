@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.proposal import Proposal
 from services.jetstream_node.streams.advisories import ClientInfo
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -109,6 +110,13 @@ AsyncHandler: TypeAlias = Callable[[Request], Awaitable[Payload]]
 
 SyncHandler: TypeAlias = Callable[[Request], Payload]
 """A plain function. It needs no task unless the request must wait for a leader."""
+
+Proposer: TypeAlias = Callable[[Request], Proposal[Payload] | None]
+"""Does what an endpoint's `AsyncHandler` does, if that is one command to a stream and needs no other wait.
+
+A task costs more than such a request. If the proposer returns None or raises ApiError, it has changed nothing, and the
+handler gets the request.
+"""
 
 
 class BatchHandler(Struct, frozen=True):

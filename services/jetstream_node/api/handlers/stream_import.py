@@ -81,4 +81,6 @@ class ImportHandler:
         if (existing := stream.consumers.get(name)) is not None:
             await self._lifecycle.delete_consumer(request.account, stream, existing)
         config = fit_replicas(config, final)
-        await self._lifecycle.create_consumer(request.account, stream, config, name=name, created=request.now)
+        await self._store.commit(
+            self._lifecycle.propose_consumer(request.account, stream, config, name=name, created=request.now)
+        )

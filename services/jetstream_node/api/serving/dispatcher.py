@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final, cast
 
 from msgspec import Struct
@@ -23,6 +24,7 @@ from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.schema.config import API_LEVEL
 from services.jetstream_node.schema.decoding import is_empty
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.proposal import Proposal
 from services.jetstream_node.streams.registry import Account
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import SOLE_REQUEST_TAG, Message
@@ -152,6 +154,17 @@ class ApiDispatcher:
         except ApiError as error:
             return self._fail(request.account, endpoint, error)
         return _succeed(endpoint, request, payload)
+
+    def propose(self, endpoint: ApiEndpoint, request: Request) -> Proposal[Response] | None:
+        """Return the proposal of the endpoint's proposer, or None if the request needs `execute`."""
+        if endpoint.proposer is None or request.account.is_system:
+            return None
+        try:
+            _check_request(endpoint, request)
+            proposal = endpoint.proposer(request)
+        except ApiError:
+            return None
+        return None if proposal is None else proposal.then(partial(_succeed, endpoint, request))
 
     def _fail(self, account: Account, endpoint: ApiEndpoint, error: ApiError) -> Response | None:
         is_missing = error.err_code in (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND)

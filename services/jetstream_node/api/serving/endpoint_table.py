@@ -14,7 +14,7 @@ from services.jetstream_node.api.handlers.backups import BackupHandlers
 from services.jetstream_node.api.handlers.cluster import ClusterHandlers
 from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
 from services.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
-from services.jetstream_node.api.handlers.request import AsyncHandler, Handler
+from services.jetstream_node.api.handlers.request import AsyncHandler, Handler, Proposer
 from services.jetstream_node.api.handlers.rescue import RescueHandler
 from services.jetstream_node.api.handlers.responses import (
     ConsumerPage,
@@ -55,6 +55,7 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
     response_type: str
     """The name in the response's `type`, without `_response`."""
     select: Callable[[Handlers], Handler]
+    select_proposer: Callable[[Handlers], Proposer] | None = None
 
     # Who may ask, and who answers.
     is_stream_scoped: bool = False
@@ -105,6 +106,7 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
 
     # Set by `bind`.
     handler: Handler | None = None
+    proposer: Proposer | None = None
     is_async: bool = False
     when_offline: ApiEndpoint | None = None
 
@@ -112,7 +114,11 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
         """Return the endpoint with its handler."""
         handler = self.select(handlers)
         offline = self.select_offline and replace(self, handler=self.select_offline(handlers), is_async=True)
-        return replace(self, handler=handler, is_async=inspect.iscoroutinefunction(handler), when_offline=offline)
+        proposer, is_async = (
+            self.select_proposer and self.select_proposer(handlers),
+            inspect.iscoroutinefunction(handler),
+        )
+        return replace(self, handler=handler, proposer=proposer, is_async=is_async, when_offline=offline)
 
     @property
     def is_change(self) -> bool:
@@ -233,10 +239,16 @@ ENDPOINTS: Final = (
         "CONSUMER.CREATE.>",
         "consumer_create",
         lambda h: h.consumers.create,
+        select_proposer=lambda h: h.consumers.propose_create,
         backup_grant="restore",
         body_names_consumer=True,
     ),
-    _consumer_create("CONSUMER.DURABLE.CREATE.*.*", "consumer_create", lambda h: h.consumers.create_durable),
+    _consumer_create(
+        "CONSUMER.DURABLE.CREATE.*.*",
+        "consumer_create",
+        lambda h: h.consumers.create_durable,
+        select_proposer=lambda h: h.consumers.propose_create_durable,
+    ),
     _consumer_page(
         "CONSUMER.NAMES.*",
         "consumer_names",
@@ -260,6 +272,7 @@ ENDPOINTS: Final = (
         "CONSUMER.DELETE.*.*",
         "consumer_delete",
         lambda h: h.consumers.delete,
+        select_proposer=lambda h: h.consumers.propose_delete,
         backup_grant="restore",
         is_mutation=True,
         select_offline=lambda h: h.offline.delete,

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, TypeAlias
 
 import trio
@@ -22,44 +20,66 @@ _BODY_BYTES_MAX: Final = 4096
 
 StreamKey: TypeAlias = tuple[int, str]
 """Account ID and stream name."""
-StreamLock: TypeAlias = AbstractAsyncContextManager[None]
-"""Waits for all earlier conflicting locks on entry, and releases on exit."""
+
+
+class StreamLock:
+    """Waits for all earlier conflicting locks on entry, and releases on exit."""
+
+    __slots__ = ("_is_released", "_predecessors", "_released", "_scope", "_stream", "_table")
+
+    def __init__(self, table: _LatestLocks, stream: StreamKey, scope: str, predecessors: list[StreamLock]) -> None:
+        self._table = table
+        self._stream = stream
+        self._scope = scope
+        self._predecessors = predecessors
+        self._is_released = False
+        self._released: trio.Event | None = None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether no earlier lock conflicts. The owner may then call `release` in place of entering."""
+        return not self._predecessors
+
+    async def __aenter__(self) -> None:
+        while self._predecessors:
+            earlier = self._predecessors.pop()
+            if not earlier._is_released:
+                earlier._released = earlier._released or trio.Event()
+                await earlier._released.wait()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.release()
+
+    def release(self) -> None:
+        self._is_released = True
+        if self._released is not None:
+            self._released.set()
+        latest = self._table.get(self._stream)
+        if latest is not None and latest.get(self._scope) is self:
+            del latest[self._scope]
+            if not latest:
+                del self._table[self._stream]
+
+
+_LatestLocks: TypeAlias = dict[StreamKey, dict[str, StreamLock]]
 
 
 class StreamLocks:
     """FIFO locks for streams and their consumers."""
 
     def __init__(self) -> None:
-        self._latest: dict[StreamKey, dict[str, trio.Event]] = {}
+        self._latest: _LatestLocks = {}
 
     def enqueue(self, stream: StreamKey, scope: str) -> StreamLock:
         """Queue for the lock on one consumer or on `WHOLE_STREAM`. Enter the result to acquire it."""
         latest = self._latest.setdefault(stream, {})
-        predecessors = (
-            list(latest.values())
-            if scope == WHOLE_STREAM
-            else [latest[name] for name in (WHOLE_STREAM, scope) if name in latest]
-        )
         if scope == WHOLE_STREAM:
+            predecessors = list(latest.values())
             latest.clear()
-        done = latest[scope] = trio.Event()
-        return self._hold(stream, scope, predecessors, done)
-
-    @asynccontextmanager
-    async def _hold(
-        self, stream: StreamKey, scope: str, predecessors: Iterable[trio.Event], done: trio.Event
-    ) -> AsyncIterator[None]:
-        for event in predecessors:
-            await event.wait()
-        try:
-            yield
-        finally:
-            done.set()
-            latest = self._latest.get(stream, {})
-            if latest.get(scope) is done:
-                del latest[scope]
-                if not latest:
-                    del self._latest[stream]
+        else:
+            predecessors = [latest[name] for name in (WHOLE_STREAM, scope) if name in latest]
+        lock = latest[scope] = StreamLock(self._latest, stream, scope, predecessors)
+        return lock
 
 
 class LockScopes:

@@ -104,6 +104,13 @@ class RequestRouter:
         is_decided = call.is_sole or self._leaders.leader_of(group) not in (0, self._leaders.local_id)
         return Route.ELSEWHERE if is_decided else Route.UNDECIDED
 
+    def serves_now(self, call: ApiCall) -> bool:
+        """Return whether the request is for a stream, and `should_handle` would return True without waiting."""
+        stream = _find_stream(call)
+        if stream is None or self._nodes.conflict or not self._caught_up.is_set() or not self._hosts(stream):
+            return False
+        return self._leaders.is_serving_leader(stream.group) and self._reconciler.is_serving(stream.assignment)
+
     async def should_handle(self, call: ApiCall) -> bool:
         """Return whether this node should handle the request. Raise ApiError if no node can at the moment."""
         if call.endpoint.is_for_every_node:

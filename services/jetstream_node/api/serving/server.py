@@ -6,6 +6,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Collection, Sequence
+from functools import partial
 from typing import Final, cast
 
 import trio
@@ -25,6 +26,7 @@ from services.jetstream_node.api.serving.terms import TERM_ENDED, RequestTerms
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.schema.errors import ApiError, as_api_error, unavailable
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
@@ -60,12 +62,14 @@ class ApiServer:
         settings: NodeSettings,
         log: Logger,
         *,
+        store: WorkerClient,
         reads: EngineReads,
         claims: Claims,
         terms: RequestTerms,
         backup_access: BackupAccess,
     ) -> None:
         self._backup_access = backup_access
+        self._store = store
         self._reads = reads
         self._claims = claims
         self._terms = terms
@@ -223,6 +227,8 @@ class ApiServer:
         if endpoint.is_mutation:
             call.lock_scope = self._lock_scopes.choose(call)
             lock = self._locks.enqueue((account.number, call.args[0]), call.lock_scope)
+            if endpoint.proposer is not None and lock.is_held and self._propose(call, lock):
+                return False
             self._nursery.start_soon(self._handle_locked, call, lock, name="api")
             return True
         if call.attempts or not self._needs_no_task(call):
@@ -236,6 +242,34 @@ class ApiServer:
             self._nursery.start_soon(self._run_batches, key, name="api batch")
         self._batches.setdefault(key, []).append(call)
         return False
+
+    def _propose(self, call: ApiCall, lock: StreamLock) -> bool:
+        """Submit a change without a task, if nothing has to be waited for. Return whether it was submitted."""
+        router, group = self._router, self._router.group_of(call)
+        if not router.serves_now(call) or not (call.addressee is None or self._terms.is_current(call.addressee, group)):
+            return False
+        try:
+            proposal = self._dispatcher.propose(call.endpoint, call.to_request(time.time_ns()))
+        except Exception:
+            lock.release()
+            raise
+        if proposal is None:
+            return False
+        call.attempts += 1
+        if call.is_sole:
+            call.addressee = self._terms.current(group)
+        self._store.submit(proposal, partial(self._on_proposed, call, lock))
+        return True
+
+    def _on_proposed(self, call: ApiCall, lock: StreamLock, result: Response | Exception) -> None:
+        response = self._reject(call, result) if isinstance(result, Exception) else result
+        self._reads.after_request(call, None)
+        if self._must_retry(call, response):
+            self._nursery.start_soon(self._handle_locked, call, lock, name="api")
+            return
+        lock.release()
+        self._finish(call, response)
+        self.flush()
 
     def _prepare_now(self, call: ApiCall, key: _BatchKey) -> SyncHandler | None:
         """Return the function that answers a request at once, or None if the request must join a batch."""
@@ -330,12 +364,15 @@ class ApiServer:
                 return self._leave(call, group)
             call.attempts += 1
             response = await (self._dispatch_change(call, group) if call.endpoint.is_change else self._dispatch(call))
-            failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
-            may_retry = failed and call.endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
-            # Try again only if a leadership transfer interrupted the request.
-            if not (may_retry and self._router.is_transferring(call)):
+            if not self._must_retry(call, response):
                 return response
         return await self._answer_for_deleted(call)
+
+    def _must_retry(self, call: ApiCall, response: Response | None) -> bool:
+        """Return whether a leadership transfer has interrupted a request that may be executed again."""
+        if response is None or response.err_code != ErrorCode.UNAVAILABLE:
+            return False
+        return call.endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX and self._router.is_transferring(call)
 
     async def _answer_for_offline(self, call: ApiCall, endpoint: ApiEndpoint) -> Response | None:
         """Answer from the meta state. A change must have been sent to this meta leader."""

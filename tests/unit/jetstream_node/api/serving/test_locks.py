@@ -16,7 +16,7 @@ class Changes:
     """Fake mutations that hold their lock until the test finishes them."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self._locks = StreamLocks()
+        self.locks = StreamLocks()
         self._nursery = nursery
         self._finished: dict[str, trio.Event] = {}
         self.running: set[str] = set()
@@ -24,7 +24,7 @@ class Changes:
     async def begin(self, name: str, stream: tuple[int, str], scope: str) -> None:
         """Queue a mutation."""
         self._finished[name] = trio.Event()
-        self._nursery.start_soon(self._change, name, self._locks.enqueue(stream, scope))
+        self._nursery.start_soon(self._change, name, self.locks.enqueue(stream, scope))
         await wait_all_tasks_blocked()
 
     async def _change(self, name: str, lock: StreamLock) -> None:
@@ -68,3 +68,16 @@ async def test_stream_lock_is_exclusive() -> None:
         await changes.finish("purge")
         assert changes.running == {"c"}
         await changes.finish("c")
+
+
+async def test_lock_without_a_task_delays_only_conflicting_locks() -> None:
+    async with trio.open_nursery() as nursery:
+        changes = Changes(nursery)
+        lock = changes.locks.enqueue(ORDERS, "A")
+        assert lock.is_held
+        assert await begin_all(changes, [("a again", ORDERS, "A"), ("b", ORDERS, "B")]) == {"b"}
+        lock.release()
+        await changes.finish("b")
+        assert changes.running == {"a again"}
+        assert not changes.locks.enqueue(ORDERS, WHOLE_STREAM).is_held
+        await changes.finish("a again")
