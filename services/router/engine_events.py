@@ -184,7 +184,10 @@ class EventDispatcher:
                 )
             case PermissionViolation():
                 violation = format_violation(event.kind, event.subject, event.queue, event.sid)
-                self._log.error(f"{self._prefix(event.cid)} - {violation}")
+                total = (
+                    f" (violations not logged, starting with this one: {event.unreported})" if event.unreported else ""
+                )
+                self._log.error(f"{self._prefix(event.cid)} - {violation}{total}")
             case LatencySampled() | RemoteRequestAnswered():
                 self._system.on_service_latency(event)
             case SlowConsumer():

@@ -309,7 +309,7 @@ impl ToPy for events::Event {
         Self::RemoteRequestAnswered { account, reply, elapsed_ns, responder } => instance!(py, events.RemoteRequestAnswered(account, reply, elapsed_ns, responder)),
         Self::LatencySampled { account, outcome, sample, elapsed_ns, responder } => instance!(py, events.LatencySampled(account, outcome, sample, elapsed_ns, responder)),
         Self::MqttStep { cid, event } => instance!(py, events.MqttStep(cid, event)),
-        Self::PermissionViolation { cid, kind, subject, queue, sid } => instance!(py, events.PermissionViolation(cid, kind, subject, queue, sid)),
+        Self::PermissionViolation { cid, kind, subject, queue, sid, unreported } => instance!(py, events.PermissionViolation(cid, kind, subject, queue, sid, unreported)),
         Self::AutoUnsubscribed { cid, sid, max } => instance!(py, events.AutoUnsubscribed(cid, sid, max)),
         Self::UnknownAccountUsed { name, paused_cid } => instance!(py, events.UnknownAccountUsed(name, paused_cid)),
         Self::InterestChanged { watch, interested } => instance!(py, events.InterestChanged(watch, interested)),

@@ -1,6 +1,6 @@
 //! Runs the engine simulation and compares the engine with the model after every step.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use natsfleet_core::engine::{Engine, Settings};
@@ -80,6 +80,8 @@ struct World {
     /// Messages to the control plane not yet compared with the model.
     internal_frames: Vec<Frame>,
     violations: Vec<(Violation, Vec<u8>, Vec<u8>)>,
+    /// The clients that have had a violation.
+    violators: BTreeSet<u64>,
     closed: BTreeMap<u64, ClosedConnection>,
     pending_connects: Vec<u64>,
     now_ns: u64,
@@ -146,6 +148,7 @@ impl World {
             settings,
             internal_frames: Vec::new(),
             violations: Vec::new(),
+            violators: BTreeSet::new(),
             closed: BTreeMap::new(),
             pending_connects: Vec::new(),
             now_ns: 1_000,

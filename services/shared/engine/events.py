@@ -345,6 +345,8 @@ class PermissionViolation(Struct, frozen=True):
     """Queue group, or empty."""
     sid: bytes
     """Subscription ID, or empty."""
+    unreported: int
+    """If this is not 0, the event stands for so many violations that got none, and describes the first of them."""
 
 
 class AutoUnsubscribed(Struct, frozen=True):

@@ -1,9 +1,10 @@
 //! The account table, and the imports installed between its accounts.
 
 mod account;
+mod recounts;
 mod stream_imports;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 pub use account::TraceDestination;
@@ -27,12 +28,20 @@ pub(crate) struct Accounts {
     by_name: HashMap<Box<[u8]>, u32>,
     /// Stream imports, as the importing account and an index into its imports.
     stream_imports: Slab<(u32, u32)>,
+    /// The unfinished recounts, oldest first.
+    recounts: VecDeque<recounts::Recount>,
     seed: u64,
 }
 
 impl Accounts {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { by_id: Vec::new(), by_name: HashMap::new(), stream_imports: Slab::default(), seed }
+        Self {
+            by_id: Vec::new(),
+            by_name: HashMap::new(),
+            stream_imports: Slab::default(),
+            recounts: VecDeque::new(),
+            seed,
+        }
     }
 
     /// Creates the account with the next ID. Returns the seed for its hash tables.

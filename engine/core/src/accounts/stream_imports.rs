@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::accounts::Accounts;
-use crate::imports::StreamImport;
+use crate::imports::{Imports, StreamImport};
 use crate::protocol::claim::API_CLAIM_SUBJECT;
 use crate::subjects::subject;
 
@@ -46,16 +46,22 @@ impl Accounts {
 
     /// Maps a subscription through stream imports, returning each exporter's ID and subject.
     pub(crate) fn exporter_subjects(&self, account_id: u32, subject: &[u8]) -> Vec<(u32, Vec<u8>)> {
-        let Some(account) = self.get(account_id) else { return Vec::new() };
-        // The exporter may have a stream of the same name.
-        let imported = account.imported.as_ref().filter(|_| !subject.starts_with(API_CLAIM_SUBJECT));
-        let Some(imported) = imported else { return Vec::new() };
-        let remote = |stream: &StreamImport| {
-            let interest = subject::intersection(&stream.local, subject)?;
-            let mut remote = Vec::new();
-            stream.to_remote.apply(&interest, &mut |_| 0, &mut remote);
-            Some((stream.exporter, remote))
-        };
-        imported.imports.streams.iter().filter_map(remote).collect()
+        exporter_subjects(self.imports_of(account_id), subject)
     }
+
+    pub(super) fn imports_of(&self, account_id: u32) -> Option<&Arc<Imports>> {
+        Some(&self.get(account_id)?.imported.as_ref()?.imports)
+    }
+}
+
+pub(super) fn exporter_subjects(imports: Option<&Arc<Imports>>, subject: &[u8]) -> Vec<(u32, Vec<u8>)> {
+    // The exporter may have a stream of the same name.
+    let Some(imports) = imports.filter(|_| !subject.starts_with(API_CLAIM_SUBJECT)) else { return Vec::new() };
+    let remote = |stream: &StreamImport| {
+        let interest = subject::intersection(&stream.local, subject)?;
+        let mut remote = Vec::new();
+        stream.to_remote.apply(&interest, &mut |_| 0, &mut remote);
+        Some((stream.exporter, remote))
+    };
+    imports.streams.iter().filter_map(remote).collect()
 }

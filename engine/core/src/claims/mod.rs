@@ -250,6 +250,11 @@ impl Claims {
         }
     }
 
+    /// Returns all subscriptions that are claims, in no particular order.
+    pub(crate) fn subs(&self) -> impl Iterator<Item = u32> + '_ {
+        self.groups.values().flat_map(|group| group.subs.iter().copied())
+    }
+
     /// Returns the subscriptions that are claims of a group.
     pub(crate) fn subs_of(&self, key: GroupKey) -> impl Iterator<Item = u32> + '_ {
         self.groups.get(&key).into_iter().flat_map(|group| group.subs.iter().copied())

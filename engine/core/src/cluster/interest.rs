@@ -1,12 +1,31 @@
 //! Interest keys and owners, shared by routes, gateways and leafnodes.
 
-use crate::collections::hash::BytesMap;
+use crate::collections::split_map::SplitMap;
 use crate::connections::{Connections, Sub};
 use crate::protocol::ConnKind;
 
-/// The connection that holds a subscription.
+/// Counts by `interest_key`.
+pub(crate) type InterestCounts = SplitMap<Box<[u8]>, u32>;
+
+/// A subscription, which may have been removed already.
+#[derive(Clone, Copy)]
+pub(crate) struct SubRef {
+    pub id: u32,
+    pub slot: u32,
+    /// The leafnode cluster, if a route has relayed the interest.
+    pub origin: Option<u32>,
+}
+
+impl SubRef {
+    pub(crate) fn new(id: u32, sub: &Sub) -> Self {
+        Self { id, slot: sub.conn, origin: sub.origin }
+    }
+}
+
+/// A subscription's ID and the connection that holds it.
 #[derive(Clone, Copy)]
 pub(crate) struct InterestOwner {
+    pub sub_id: u32,
     pub slot: u32,
     pub kind: ConnKind,
     /// Leafnode cluster ID, or 0 if there is none.
@@ -14,9 +33,9 @@ pub(crate) struct InterestOwner {
 }
 
 impl InterestOwner {
-    pub(crate) fn of(conns: &Connections, sub: &Sub) -> Option<Self> {
-        let conn = conns.get(sub.conn)?;
-        Some(Self { slot: sub.conn, kind: conn.kind, cluster: sub.origin.unwrap_or(conn.cluster()) })
+    pub(crate) fn of(conns: &Connections, SubRef { id, slot, origin }: SubRef) -> Option<Self> {
+        let conn = conns.get(slot)?;
+        Some(Self { sub_id: id, slot, kind: conn.kind, cluster: origin.unwrap_or(conn.cluster()) })
     }
 
     /// The owner of the interest that a stream import creates in the exporting account. It has no cluster, because a
@@ -51,15 +70,26 @@ pub(crate) fn split_interest(key: &[u8]) -> (&[u8], Option<&[u8]>) {
 }
 
 /// Changes the count of `key` by `delta`, and removes it at zero. Returns the count before and after.
-pub(crate) fn adjust_count(counts: &mut BytesMap<u32>, key: &[u8], delta: i64) -> (u32, u32) {
-    let before = counts.get(key).copied().unwrap_or(0);
+pub(crate) fn adjust_count(counts: &mut InterestCounts, key: &[u8], delta: i64) -> (u32, u32) {
+    let known = counts.get_mut(key);
+    let before = known.as_deref().copied().unwrap_or(0);
     let count = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
-    if count == 0 {
-        counts.remove(key);
-    } else if count != before {
-        counts.insert(key.into(), count);
+    match known {
+        Some(_) if count == 0 => drop(counts.remove(key)),
+        Some(known) => *known = count,
+        None if count > 0 => drop(counts.insert(key.into(), count)),
+        None => {}
     }
     (before, count)
+}
+
+/// Queues interest lines. When tracing, each is sent separately so that it gets its own trace entry.
+pub(crate) fn send_lines(conns: &mut Connections, slot: u32, lines: &[u8]) {
+    if conns.settings().trace {
+        lines.split_inclusive(|&byte| byte == b'\n').for_each(|line| conns.send_interest(slot, line));
+    } else if !lines.is_empty() {
+        conns.send_interest(slot, lines);
+    }
 }
 
 /// Encodes `<verb>+ [names] subject [queue count]`, or `<verb>- [names] subject [queue]` if `count` is 0. The verb is `RS`

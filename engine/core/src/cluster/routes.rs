@@ -1,6 +1,6 @@
 //! Interest propagation to routes and role links.
 //!
-//! A new peer receives all interest in one batch. After that it is notified of the first and last subscription on a
+//! A new peer first receives all interest. After that it is notified of the first and last subscription on a
 //! subject and of every queue weight change. Leafnode interest carries its origin cluster if the peer supports that,
 //! and is otherwise merged with local interest. The interest of the node's roles counts as local. The node's other
 //! routers have no server connections, so they also receive route and hub interest.
@@ -8,27 +8,31 @@
 //! Routes never receive the interest of other routes (the one-hop rule), nor that of the control plane outside the
 //! system account.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::accounts::Accounts;
-use crate::cluster::interest::{adjust_count, interest_key, push_interest, split_interest, InterestOwner, InterestRef};
+use crate::accounts::{Account, Accounts};
+use crate::cluster::interest::{
+    adjust_count, interest_key, push_interest, send_lines, split_interest, InterestCounts, InterestOwner, InterestRef,
+};
 use crate::cluster::leafnodes::{Leafnodes, NO_CLUSTER};
-use crate::collections::hash::{seeded_state, BytesMap};
+use crate::collections::budget::Budget;
+use crate::collections::hash::seeded_state;
 use crate::connections::{Conn, Connections, OriginSupport};
 use crate::protocol::claim::is_claim;
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
 
 /// The source of advertised interest.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum InterestSource {
     /// This server.
+    #[default]
     Local,
     /// Leafnodes with this cluster ID.
     Leafnodes(u32),
-    /// Hubs and routes.
+    /// Hubs and routes. Their interest is advertised only to this node's other routers.
     Upstream,
-    /// This node's other routers.
+    /// This node's other routers. Their interest is advertised only to routes.
     Siblings,
 }
 
@@ -43,17 +47,166 @@ impl InterestSource {
     }
 }
 
-/// The interest of one account, by source.
+/// The interest of one account.
 #[derive(Debug)]
 struct RouteInterest {
-    /// Like `local_interest`, for leafnodes, keyed by their cluster ID (0 if unclustered).
-    leafnode_interest: BTreeMap<u32, BytesMap<u32>>,
-    /// Like `local_interest`, for hubs and routes. Advertised only to this node's other routers.
-    upstream_interest: BytesMap<u32>,
-    /// Like `local_interest`, for this node's other routers. Advertised only to routes.
-    sibling_interest: BytesMap<u32>,
-    /// Counts of advertised local subscriptions, keyed by `subject` or `subject queue`.
-    local_interest: BytesMap<u32>,
+    /// Has no empty table.
+    by_source: BTreeMap<InterestSource, InterestCounts>,
+    seed: u64,
+}
+
+impl RouteInterest {
+    /// Returns the tables that a peer sees under one origin.
+    fn merged_as<'a>(
+        &'a self,
+        conn: &'a Conn,
+        origin: Origin,
+    ) -> impl Iterator<Item = (InterestSource, &'a InterestCounts)> + 'a {
+        let sources = match origin {
+            Origin::Cluster(cluster) => InterestSource::Leafnodes(cluster)..=InterestSource::Leafnodes(cluster),
+            Origin::Local => InterestSource::Local..=InterestSource::Siblings,
+        };
+        let tables = self.by_source.range(sources).map(|(&source, table)| (source, table));
+        tables.filter(move |&(source, _)| Origin::seen_by(conn, source) == Some(origin))
+    }
+
+    fn count(&self, conn: &Conn, origin: Origin, key: &[u8]) -> u32 {
+        let counts = self.merged_as(conn, origin).filter_map(|(_, table)| table.get(key));
+        counts.fold(0, |sum, &count| sum.saturating_add(count))
+    }
+}
+
+/// How a peer sees the source of interest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Local,
+    /// The leafnodes with this cluster ID.
+    Cluster(u32),
+}
+
+impl Origin {
+    /// Returns `None` if the peer gets no interest from this source.
+    fn seen_by(conn: &Conn, source: InterestSource) -> Option<Self> {
+        let OriginSupport { clustered, unclustered, .. } = conn.admission.origin_support;
+        match source {
+            InterestSource::Leafnodes(cluster) if if cluster == 0 { unclustered } else { clustered } => {
+                Some(Self::Cluster(cluster))
+            }
+            InterestSource::Local | InterestSource::Leafnodes(_) => Some(Self::Local),
+            InterestSource::Upstream => (conn.kind == ConnKind::Sibling).then_some(Self::Local),
+            InterestSource::Siblings => (conn.kind != ConnKind::Sibling).then_some(Self::Local),
+        }
+    }
+}
+
+/// Where the sending of all interest to a peer continues.
+#[derive(Debug, Default)]
+pub(crate) struct RouteCursor {
+    account: u32,
+    source: InterestSource,
+    part: usize,
+    /// They come last, because each ends a suspension, whose placeholders stand in for the plain interest.
+    claims: BTreeSet<HeldClaim>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct HeldClaim {
+    account: u32,
+    key: Box<[u8]>,
+    source: InterestSource,
+}
+
+/// Returns `Some(true)` to advertise a subject to a peer, `Some(false)` to withdraw it or `None` to skip it.
+pub(crate) trait Select: Fn(&Conn, SubjectScope, &[u8]) -> Option<bool> {}
+
+impl<F: Fn(&Conn, SubjectScope, &[u8]) -> Option<bool>> Select for F {}
+
+fn select_permitted(conn: &Conn, scope: SubjectScope, subject: &[u8]) -> Option<bool> {
+    conn.may_import(scope, subject).then_some(true)
+}
+
+/// Encodes the stored interest for one peer.
+struct Sender<'a, S> {
+    interest: &'a [RouteInterest],
+    accounts: &'a Accounts,
+    leafnodes: &'a Leafnodes,
+    select: S,
+}
+
+impl<S: Select> Sender<'_, S> {
+    /// Sends the accounts from the cursor up to `end` that `is_wanted`. Returns whether it has finished.
+    fn send(
+        &self,
+        (conns, peer): (&mut Connections, u32),
+        (cursor, end): (&mut RouteCursor, u32),
+        is_wanted: impl Fn(&Conn, u32, &Account) -> bool,
+        budget: &mut Budget,
+    ) -> bool {
+        let Some(conn) = conns.get(peer) else { return true };
+        let mut lines = Vec::new();
+        while cursor.account < end && !budget.is_exhausted() {
+            let account = self.accounts.get(cursor.account).filter(|account| !account.name.is_empty());
+            if !(account.is_some_and(|account| is_wanted(conn, cursor.account, account))
+                && self.push_part(&mut lines, conn, cursor, budget))
+            {
+                (cursor.account, cursor.source, cursor.part) = (cursor.account + 1, InterestSource::Local, 0);
+                budget.skip();
+            }
+        }
+        let is_finished = cursor.account >= end;
+        if is_finished {
+            cursor.claims.iter().for_each(|claim| self.push(&mut lines, conn, claim.account, claim.source, &claim.key));
+        }
+        send_lines(conns, peer, &lines);
+        is_finished
+    }
+
+    /// Encodes the next part of the cursor's account. Returns false if none is left.
+    fn push_part(&self, lines: &mut Vec<u8>, conn: &Conn, cursor: &mut RouteCursor, budget: &mut Budget) -> bool {
+        let Some(tables) = self.interest.get(cursor.account as usize) else { return false };
+        let mut visible =
+            tables.by_source.range(cursor.source..).filter(|(&it, _)| Origin::seen_by(conn, it).is_some());
+        let next = visible.find_map(|(&source, table)| {
+            let number = if source == cursor.source { cursor.part } else { 0 };
+            Some((source, number, table.part(number)?))
+        });
+        let Some((source, number, part)) = next else { return false };
+        (cursor.source, cursor.part) = (source, number + 1);
+        budget.spend(part.len() + 1);
+        let mut keys: Vec<_> = part.map(|(key, _)| key).collect();
+        // A small table has only this part, so a protocol trace shows it in order.
+        if number == 0 {
+            keys.sort_unstable();
+        }
+        for key in keys {
+            match is_claim(split_interest(key).1) {
+                true => drop(cursor.claims.insert(HeldClaim { account: cursor.account, key: key.clone(), source })),
+                false => self.push(lines, conn, cursor.account, source, key),
+            }
+        }
+        true
+    }
+
+    /// Encodes a key's total under the origin of `source`, unless that is 0 or an earlier source has the key too.
+    fn push(&self, lines: &mut Vec<u8>, conn: &Conn, account_id: u32, source: InterestSource, key: &[u8]) {
+        let found = self.accounts.get(account_id).zip(self.interest.get(account_id as usize));
+        let Some(((account, tables), origin)) = found.zip(Origin::seen_by(conn, source)) else { return };
+        let (subject, queue) = split_interest(key);
+        let scope = account.subject_scope(subject);
+        let mut earlier = tables.merged_as(conn, origin).take_while(|&(other, _)| other < source);
+        if !accepts_interest(conn, scope, queue) || earlier.any(|(_, table)| table.contains_key(key)) {
+            return;
+        }
+        let count = if queue.is_some() { tables.count(conn, origin, key) } else { 1 };
+        if let Some(subscribe) = (self.select)(conn, scope, subject).filter(|_| count > 0) {
+            let count = if subscribe { count } else { 0 };
+            push_route_interest(self.leafnodes, lines, conn, (account, origin), (subject, queue), count);
+        }
+    }
+}
+
+fn is_carried(conn: &Conn, account_id: u32, account: &Account) -> bool {
+    conn.carries(account_id, account.pool_index)
 }
 
 /// The routes and role links that receive interest updates, and the interest advertised to them.
@@ -67,12 +220,7 @@ pub(crate) struct Routes {
 impl Routes {
     /// Extends the per-account state. Call once for each new account, in ID order.
     pub(crate) fn add_account(&mut self, seed: u64) {
-        self.interest.push(RouteInterest {
-            leafnode_interest: BTreeMap::new(),
-            upstream_interest: BytesMap::with_hasher(seeded_state(seed)),
-            sibling_interest: BytesMap::with_hasher(seeded_state(seed)),
-            local_interest: BytesMap::with_hasher(seeded_state(seed)),
-        });
+        self.interest.push(RouteInterest { by_source: BTreeMap::new(), seed });
     }
 
     pub(crate) fn peers(&self) -> &[u32] {
@@ -95,12 +243,23 @@ impl Routes {
         self.peers.iter().copied().filter(carries).collect()
     }
 
-    /// Registers a route or role link and sends it all interest.
-    pub(crate) fn attach(&mut self, conns: &mut Connections, accounts: &Accounts, leafnodes: &Leafnodes, slot: u32) {
+    /// Registers a route or role link, which gets every change from now on.
+    pub(crate) fn attach(&mut self, slot: u32) {
         self.peers.push(slot);
-        self.resend_interest(conns, accounts, leafnodes, slot, |conn, scope, subject| {
-            conn.may_import(scope, subject).then_some(true)
-        });
+    }
+
+    /// Continues to send a new peer all interest. Returns whether it has finished.
+    pub(crate) fn advertise(
+        &self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        leafnodes: &Leafnodes,
+        peer: u32,
+        cursor: &mut RouteCursor,
+        budget: &mut Budget,
+    ) -> bool {
+        let sender = Sender { interest: &self.interest, accounts, leafnodes, select: select_permitted };
+        sender.send((conns, peer), (cursor, accounts.len() as u32), is_carried, budget)
     }
 
     /// Advertises or withdraws all of an account's interest on one connection.
@@ -113,78 +272,29 @@ impl Routes {
         account_id: u32,
         subscribe: bool,
     ) {
-        self.send_account_interest(conns, accounts, leafnodes, peer, account_id, |conn, scope, subject| {
-            conn.may_import(scope, subject).then_some(subscribe)
-        });
+        let select = |conn: &Conn, scope, subject: &[u8]| conn.may_import(scope, subject).then_some(subscribe);
+        let sender = Sender { interest: &self.interest, accounts, leafnodes, select };
+        let mut cursor = RouteCursor { account: account_id, ..RouteCursor::default() };
+        sender.send((conns, peer), (&mut cursor, account_id + 1), |_, _, _| true, &mut Budget::unlimited());
     }
 
-    /// Sends interest for all accounts that `peer` carries. For each subject, `select` returns `Some(true)` to
-    /// advertise it, `Some(false)` to withdraw it or `None` to skip it.
+    /// Sends the selected interest of all accounts that `peer` carries.
     pub(crate) fn resend_interest(
         &self,
         conns: &mut Connections,
         accounts: &Accounts,
         leafnodes: &Leafnodes,
         peer: u32,
-        select: impl Fn(&Conn, SubjectScope, &[u8]) -> Option<bool>,
+        select: impl Select,
     ) {
-        for account_id in 0..accounts.len() as u32 {
-            let Some(account) = accounts.get(account_id).filter(|account| !account.name.is_empty()) else {
-                continue;
-            };
-            if conns.get(peer).is_some_and(|conn| conn.carries(account_id, account.pool_index)) {
-                self.send_account_interest(conns, accounts, leafnodes, peer, account_id, &select);
-            }
-        }
+        let sender = Sender { interest: &self.interest, accounts, leafnodes, select };
+        let all = (&mut RouteCursor::default(), accounts.len() as u32);
+        sender.send((conns, peer), all, is_carried, &mut Budget::unlimited());
     }
 
-    fn send_account_interest(
-        &self,
-        conns: &mut Connections,
-        accounts: &Accounts,
-        leafnodes: &Leafnodes,
-        peer: u32,
-        account_id: u32,
-        select: impl Fn(&Conn, SubjectScope, &[u8]) -> Option<bool>,
-    ) {
-        let Some(conn) = conns.get(peer) else { return };
-        let Some(account) = accounts.get(account_id) else { return };
-        let Some(tables) = self.interest.get(account_id as usize) else { return };
-        let origin_support = conn.admission.origin_support;
-        let name = Some(&*account.name).filter(|_| conn.sends_account_name());
-        let mut advertised: BTreeMap<(Option<u32>, &[u8]), u32> = BTreeMap::new();
-        advertised.extend(tables.local_interest.iter().map(|(interest, &count)| ((None, &**interest), count)));
-        for (&cluster, interests) in &tables.leafnode_interest {
-            let origin = advertised_origin(origin_support, Some(cluster));
-            for (interest, &count) in interests {
-                let total = advertised.entry((origin, interest)).or_default();
-                *total = total.saturating_add(count);
-            }
-        }
-        for (interest, &count) in relayed_interest(tables, conn) {
-            let total = advertised.entry((None, interest)).or_default();
-            *total = total.saturating_add(count);
-        }
-        let mut lines = Vec::new();
-        for ((origin, interest), count) in advertised {
-            let (subject, queue) = split_interest(interest);
-            let scope = account.subject_scope(subject);
-            if let Some(subscribe) = select(conn, scope, subject).filter(|_| accepts_interest(conn, scope, queue)) {
-                let mut line = Vec::new();
-                let count = if subscribe { count } else { 0 };
-                push_route_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
-                lines.push(line);
-            }
-        }
-        if !conns.settings().trace {
-            lines = vec![lines.concat()];
-        }
-        // When tracing, each line is sent separately so that it gets its own trace entry.
-        for line in lines {
-            if !line.is_empty() {
-                conns.send_interest(peer, &line);
-            }
-        }
+    /// Sends all interest that `peer` may have, in one step.
+    pub(crate) fn resend_all(&self, conns: &mut Connections, accounts: &Accounts, leafnodes: &Leafnodes, peer: u32) {
+        self.resend_interest(conns, accounts, leafnodes, peer, select_permitted);
     }
 
     /// Adjusts an interest count. Returns `None` if it is unchanged.
@@ -195,27 +305,14 @@ impl Routes {
         delta: i64,
     ) -> Option<InterestChange<'a>> {
         let (account_id, subject, queue) = interest;
-        let tables = self.interest.get_mut(account_id as usize)?;
+        let RouteInterest { by_source, seed } = self.interest.get_mut(account_id as usize)?;
         let key = interest_key(subject, queue);
-        let seed = u64::from(account_id);
-        let table = match source {
-            InterestSource::Local => &mut tables.local_interest,
-            InterestSource::Upstream => &mut tables.upstream_interest,
-            InterestSource::Siblings => &mut tables.sibling_interest,
-            InterestSource::Leafnodes(cluster) => {
-                tables.leafnode_interest.entry(cluster).or_insert_with(|| BytesMap::with_hasher(seeded_state(seed)))
-            }
-        };
-        let (before, count) = adjust_count(table, &key, delta);
-        if count == before {
-            return None;
+        let table = by_source.entry(source).or_insert_with(|| InterestCounts::with_hasher(seeded_state(*seed)));
+        let (before, after) = adjust_count(table, &key, delta);
+        if table.is_empty() {
+            by_source.remove(&source);
         }
-        let is_empty = table.is_empty();
-        match source {
-            InterestSource::Leafnodes(cluster) if is_empty => drop(tables.leafnode_interest.remove(&cluster)),
-            _ => {}
-        }
-        Some(InterestChange { source, interest, key, before, after: count })
+        (after != before).then_some(InterestChange { source, interest, key, before, after })
     }
 
     /// Sends an interest change to each peer in the form that it supports.
@@ -229,29 +326,23 @@ impl Routes {
         let &InterestChange { source, interest: (account_id, subject, queue), ref key, before, after } = change;
         let delta = i64::from(after) - i64::from(before);
         let Some(tables) = self.interest.get(account_id as usize) else { return };
-        for peer in self.for_account(conns, accounts, account_id) {
-            let Some(account) = accounts.get(account_id).filter(|account| !account.name.is_empty()) else {
-                return;
+        let Some(account) = accounts.get(account_id).filter(|account| !account.name.is_empty()) else { return };
+        let scope = account.subject_scope(subject);
+        for &peer in &self.peers {
+            let accepts = |conn: &&Conn| {
+                is_carried(conn, account_id, account)
+                    && conn.may_import(scope, subject)
+                    && accepts_interest(conn, scope, queue)
             };
-            let scope = account.subject_scope(subject);
-            let Some(conn) = conns.get(peer).filter(|conn| conn.may_import(scope, subject)) else { continue };
-            let withheld =
-                if conn.kind == ConnKind::Sibling { InterestSource::Siblings } else { InterestSource::Upstream };
-            if source == withheld || !accepts_interest(conn, scope, queue) {
-                continue;
-            }
-            let origin_support = conn.admission.origin_support;
-            let origin = match source {
-                InterestSource::Leafnodes(cluster) => advertised_origin(origin_support, Some(cluster)),
-                InterestSource::Local | InterestSource::Upstream | InterestSource::Siblings => None,
-            };
-            let count = advertised_count(tables, conn, origin, key);
-            let before = (i64::from(count) - delta).max(0);
+            let Some(conn) = conns.get(peer).filter(accepts) else { continue };
+            let Some(origin) = Origin::seen_by(conn, source) else { continue };
+            let count = tables.count(conn, origin, key);
+            // A peer that is still getting all interest may not have got that of the key's other sources.
+            let is_new = i64::from(count) <= delta || (conn.is_advertising && before == 0);
             // A claim has no weight. Announcing a lower one would renew a claim that has been suspended.
-            if (queue.is_some() && !is_claim(queue)) || count == 0 || before == 0 {
-                let name = Some(&*account.name).filter(|_| conn.sends_account_name());
+            if (queue.is_some() && !is_claim(queue)) || count == 0 || is_new {
                 let mut line = Vec::with_capacity(account.name.len() + subject.len() + 32);
-                push_route_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
+                push_route_interest(leafnodes, &mut line, conn, (account, origin), (subject, queue), count);
                 conns.send_interest(peer, &line);
             }
         }
@@ -274,19 +365,6 @@ impl InterestChange<'_> {
     }
 }
 
-/// Returns the origin to advertise to a peer, or `None` if the interest must appear as local.
-fn advertised_origin(origin_support: OriginSupport, origin: Option<u32>) -> Option<u32> {
-    origin.filter(|&cluster| if cluster == 0 { origin_support.unclustered } else { origin_support.clustered })
-}
-
-/// The interest that the first router relays between the node's other routers and the rest of the cluster.
-fn relayed_interest<'a>(tables: &'a RouteInterest, conn: &Conn) -> &'a BytesMap<u32> {
-    match conn.kind {
-        ConnKind::Sibling => &tables.upstream_interest,
-        _ => &tables.sibling_interest,
-    }
-}
-
 /// Node-local subjects are not advertised to routes, nor are throttles and claims to peers that do not know them.
 fn accepts_interest(conn: &Conn, scope: SubjectScope, queue: Option<&[u8]>) -> bool {
     let throttles = conn.kind.is_role_link() || conn.admission.natsfleet;
@@ -295,34 +373,21 @@ fn accepts_interest(conn: &Conn, scope: SubjectScope, queue: Option<&[u8]>) -> b
         && (conn.follows_claims() || !is_claim(queue))
 }
 
-/// Returns the total interest count that a peer sees under one origin.
-fn advertised_count(tables: &RouteInterest, conn: &Conn, origin: Option<u32>, key: &[u8]) -> u32 {
-    let origin_support = conn.admission.origin_support;
-    let count_in = |table: &BytesMap<u32>| table.get(key).copied().unwrap_or(0);
-    let leafnodes = tables
-        .leafnode_interest
-        .iter()
-        .filter(|(&cluster, _)| advertised_origin(origin_support, Some(cluster)) == origin);
-    let local = if origin.is_none() {
-        count_in(&tables.local_interest).saturating_add(count_in(relayed_interest(tables, conn)))
-    } else {
-        0
-    };
-    leafnodes.fold(local, |sum, (_, table)| sum.saturating_add(count_in(table)))
-}
-
 /// Encodes `RS+ [account] subject [queue weight]`, or `RS-` if `count` is 0. Uses `LS+` and `LS-` if there is an
 /// origin cluster.
 fn push_route_interest(
     leafnodes: &Leafnodes,
     out: &mut Vec<u8>,
-    origin_support: OriginSupport,
-    (account, origin): (Option<&[u8]>, Option<u32>),
+    conn: &Conn,
+    (account, origin): (&Account, Origin),
     (subject, queue): (&[u8], Option<&[u8]>),
     count: u32,
 ) {
-    let verb = if origin.is_some() { b"LS" } else { b"RS" };
-    let cluster = origin.filter(|_| count > 0 || origin_support.on_unsubscribe);
-    let cluster = cluster.map(|cluster| leafnodes.cluster_name(cluster).unwrap_or(NO_CLUSTER));
-    push_interest(out, verb, cluster.into_iter().chain(account), (subject, queue), count);
+    let (verb, cluster) = match origin {
+        Origin::Local => (b"RS", None),
+        Origin::Cluster(cluster) => (b"LS", Some(leafnodes.cluster_name(cluster).unwrap_or(NO_CLUSTER))),
+    };
+    let cluster = cluster.filter(|_| count > 0 || conn.admission.origin_support.on_unsubscribe);
+    let name = Some(&*account.name).filter(|_| conn.sends_account_name());
+    push_interest(out, verb, cluster.into_iter().chain(name), (subject, queue), count);
 }

@@ -65,6 +65,17 @@ impl<T> Slab<T> {
 
     /// Iterates over indexes and values in index order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
-        self.entries.iter().enumerate().filter_map(|(at, entry)| entry.as_ref().map(|value| (at as u32, value)))
+        self.iter_from(0)
+    }
+
+    /// Like `iter`, for the indexes from `first` on.
+    pub fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &T)> {
+        let entries = self.entries.iter().enumerate().skip(first as usize);
+        entries.filter_map(|(at, entry)| entry.as_ref().map(|value| (at as u32, value)))
+    }
+
+    #[cfg(test)]
+    pub(super) fn capacity(&self) -> usize {
+        self.entries.capacity()
     }
 }

@@ -1,13 +1,15 @@
 //! Per-connection state: identity, limits, permissions and pending output.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::collections::hash::{seeded_state, BytesMap, SeededState};
+use crate::collections::hash::seeded_state;
+use crate::collections::split_map::SplitMap;
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
 use crate::connections::unanswered::Unanswered;
+use crate::connections::violations::Violations;
 use crate::connections::LinkDelay;
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
@@ -28,8 +30,10 @@ pub(crate) struct LeafnodeState {
     pub cluster: u32,
     /// Like `cluster`, but a hub without a cluster has an ID of its own.
     pub site: u32,
-    /// Interest counts advertised to the peer, keyed by `subject` or `subject queue`.
-    pub advertised: BytesMap<u32>,
+    /// Interest counts for the peer, keyed by `subject` or `subject queue`. It gets those that its permissions allow.
+    pub advertised: SplitMap<Box<[u8]>, u32>,
+    /// The subscriptions with this or a higher ID are not in `advertised` yet.
+    pub counted_below: u32,
 }
 
 /// The message trace that the other end of a role link announced last.
@@ -57,7 +61,7 @@ pub struct Conn {
     pub(crate) kind: ConnKind,
     pub(crate) admission: Admission,
     pub(crate) out: OutBuf,
-    pub(crate) subs: HashMap<Arc<[u8]>, u32, SeededState>,
+    pub(crate) subs: SplitMap<Arc<[u8]>, u32>,
     /// Remote interest in accounts that are not yet known locally, with queue weights. An account's keys are adjacent.
     pub(crate) deferred_interest: BTreeMap<Box<[u8]>, u32>,
     pub(crate) last_match: LastMatch,
@@ -81,6 +85,14 @@ pub struct Conn {
     pub(crate) closing: Option<CloseReason>,
     /// Input is paused until the control plane responds, for example to a CONNECT.
     pub(crate) paused: bool,
+    /// This server is still sending its interest. Until it has finished, input is paused and no PING is sent.
+    pub(crate) is_advertising: bool,
+    /// Its subscriptions have ended, and are being removed in steps.
+    pub(crate) is_releasing: bool,
+    /// The I/O driver has closed the socket, so the slot is freed after that removal.
+    pub(super) is_removed: bool,
+    /// Set after a permissions violation, until its repetitions are reported.
+    pub(super) violations: Option<Box<Violations>>,
     pub(super) dirty: bool,
     pub(crate) first_ping_seen: bool,
     pub(crate) pings_out: u32,
@@ -139,7 +151,7 @@ impl Conn {
             kind: admission.kind,
             mqtt: admission.mqtt.then(Box::default),
             admission,
-            subs: HashMap::with_hasher(seeded_state(seed)),
+            subs: SplitMap::with_hasher(seeded_state(seed)),
             opened_ns: now_ns,
             last_in_ns: now_ns,
             ..Self::default()
@@ -205,7 +217,7 @@ impl Conn {
 
     /// Returns true while input processing is paused.
     pub fn paused(&self) -> bool {
-        self.paused
+        self.paused || self.is_advertising
     }
 
     /// Returns true if a rate limit applies to what the peer publishes.

@@ -30,7 +30,8 @@ impl Connections {
 
     fn check_connection(&self, slot: u32, conn: &Conn) -> Checked {
         conn.out.check_invariants()?;
-        require(conn.closing.is_none() || conn.subs.is_empty(), "a closing connection has no subscriptions")?;
+        let has_subs = !conn.subs.is_empty() && !conn.is_releasing;
+        require(conn.closing.is_none() || !has_subs, "the subscriptions of a closing connection have ended")?;
         require(!conn.dirty || self.output.is_scheduled(slot), "a connection that is marked for a flush gets one")?;
         require(conn.dirty || !conn.out.has_borrowed(), "output that references a read buffer awaits a flush")?;
         let timer = Reverse((conn.timer_ns, slot, conn.admission.cid));
@@ -43,6 +44,8 @@ impl Subscriptions {
     pub(crate) fn check_invariants(&self, conns: &Connections, accounts: &Accounts) -> Checked {
         self.iter().try_for_each(|(id, sub)| check_subscription(id, sub, conns, accounts))?;
         let listed: usize = accounts.iter().map(|account| account.sublist.len()).sum();
+        let is_marked = |(slot, conn): (u32, &Conn)| conn.is_releasing == self.has_ended(slot);
+        require(conns.slots.iter().all(is_marked), "exactly the subscriptions that are being removed do not match")?;
         require(listed == self.len(), "a subscription is in exactly one sublist")?;
         let owned: usize = conns.slots.iter().map(|(_, conn)| conn.subs.len()).sum();
         require(owned == self.len(), "a subscription belongs to exactly one connection")

@@ -17,9 +17,10 @@ mod requester_cache;
 mod subscriptions;
 mod timers;
 mod unanswered;
+mod violations;
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap, VecDeque};
 
 use crate::accounts::Accounts;
 use crate::collections::hash::Rng;
@@ -68,6 +69,8 @@ pub(crate) struct Connections {
     output: Output,
     /// Due time, slot and client ID. An entry is stale unless it matches the connection's `timer_ns`.
     timers: BinaryHeap<Reverse<(u64, u32, u64)>>,
+    /// When to report the repeated violations of these client IDs, earliest first.
+    violation_reports: VecDeque<violations::DueReport>,
     events: EventQueue,
     totals: Totals,
     settings: Settings,
@@ -89,6 +92,7 @@ impl Connections {
             internal,
             output,
             timers: BinaryHeap::new(),
+            violation_reports: VecDeque::new(),
             events: EventQueue::new(DROPPABLE_EVENTS_MAX, DROPPABLE_EVENT_BYTES_MAX),
             totals: Totals::default(),
             settings,
@@ -204,10 +208,27 @@ impl Connections {
     /// Frees the slot of a closing connection after the I/O driver has closed its socket.
     pub(crate) fn remove_conn(&mut self, slot: u32) {
         self.clear_backlog(slot);
-        if let Some(conn) = self.slots.get(slot).filter(|conn| conn.closing.is_some()) {
+        let Some(conn) = self.slots.get_mut(slot).filter(|conn| conn.closing.is_some()) else { return };
+        if conn.is_releasing {
+            (conn.is_removed, conn.out) = (true, Default::default());
+        } else {
             debug_assert!(conn.subs.is_empty(), "subscriptions would pass to the slot's next connection");
             self.slots.remove(slot);
         }
+    }
+
+    /// Records that the last of a connection's ended subscriptions has been removed.
+    pub(crate) fn on_released(&mut self, slot: u32) {
+        let Some(conn) = self.slots.get_mut(slot) else { return };
+        conn.is_releasing = false;
+        if conn.is_removed {
+            self.remove_conn(slot);
+        }
+    }
+
+    /// Returns the number of slots in use.
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
     }
 
     /// Records that a publisher was stalled by a slow receiver.
@@ -286,7 +307,7 @@ impl Connections {
         let conn = self.slots.get_mut(slot)?;
         let kind = conn.kind;
         debug_assert!(
-            conn.closing.is_none() && conn.subs.is_empty(),
+            conn.closing.is_none() && (conn.subs.is_empty() || conn.is_releasing),
             "a connection closes once, without subscriptions"
         );
         conn.closing = Some(reason);
@@ -315,6 +336,7 @@ impl Connections {
         subs: u32,
         sub_views: Vec<SubscriptionView>,
     ) {
+        self.report_repeated_violations(slot);
         let Some(conn) = self.slots.get_mut(slot) else { return };
         let closed = Event::ConnectionClosed {
             cid: conn.admission.cid,

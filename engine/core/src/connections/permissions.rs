@@ -1,7 +1,7 @@
 //! Checks a client's publishes and a route's interest, and reports permissions violations.
 
 use crate::connections::{Conn, Connections};
-use crate::monitoring::{Event, RefusalCause, Violation};
+use crate::monitoring::{RefusalCause, Violation};
 use crate::protocol::claim::API_CLAIM_SUBJECT;
 use crate::protocol::{errors, ConnKind};
 use crate::subjects::permissions::{Permissions, ReadScope};
@@ -104,18 +104,6 @@ impl Connections {
         let (subject, ..) = request;
         self.count_refusal(slot, RefusalCause::SubscribeDenied, subject);
         self.emit_violation(slot, Violation::Subscribe, request);
-    }
-
-    /// Queues the event for a violation. A publish has no queue group and an empty sid.
-    fn emit_violation(&mut self, slot: u32, kind: Violation, (subject, queue, sid): (&[u8], Option<&[u8]>, &[u8])) {
-        let Some(conn) = self.slots.get(slot) else { return };
-        self.events.push(Event::PermissionViolation {
-            cid: conn.admission.cid,
-            kind,
-            subject: subject.into(),
-            queue: queue.unwrap_or(&[]).into(),
-            sid: sid.into(),
-        });
     }
 }
 

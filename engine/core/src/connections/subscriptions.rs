@@ -1,13 +1,13 @@
 //! Local subscriptions and remote interest.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::accounts::{Account, Accounts};
-use crate::collections::slab::Slab;
+use crate::collections::paged_slab::PagedSlab;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
 use crate::monitoring::{SubscriptionPage, SubscriptionView};
-use crate::subjects::subject;
 use crate::subjects::sublist::Position;
 
 /// A subscription.
@@ -38,7 +38,9 @@ pub struct Sub {
 /// All subscriptions by ID. Keeps each one in step with its connection's sid table and its account's sublist.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    by_id: Slab<Sub>,
+    by_id: PagedSlab<Sub>,
+    /// The slots of the connections whose subscriptions match nothing and await their removal.
+    ended: BTreeSet<u32>,
     /// Subscriptions that reached their auto-unsubscribe limit during the current message.
     exhausted: Vec<u32>,
 }
@@ -58,6 +60,27 @@ impl Subscriptions {
         self.by_id.iter()
     }
 
+    pub(crate) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &Sub)> {
+        self.by_id.iter_from(first)
+    }
+
+    pub(crate) fn set_ended(&mut self, slot: u32, has_ended: bool) {
+        match has_ended {
+            true => self.ended.insert(slot),
+            false => self.ended.remove(&slot),
+        };
+    }
+
+    #[inline]
+    pub(super) fn has_ended(&self, slot: u32) -> bool {
+        !self.ended.is_empty() && self.ended.contains(&slot)
+    }
+
+    #[inline]
+    fn get_live(&self, id: u32) -> Option<&Sub> {
+        self.get(id).filter(|sub| !self.has_ended(sub.conn))
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -66,7 +89,7 @@ impl Subscriptions {
     #[inline]
     pub(crate) fn for_each_match<'a>(&'a self, account: &Account, subject: &[u8], mut visit: impl FnMut(u32, &'a Sub)) {
         account.sublist.for_each_match(subject, |found| {
-            for (id, sub) in found.iter().filter_map(|&id| Some((id, self.get(id)?))) {
+            for (id, sub) in found.iter().filter_map(|&id| Some((id, self.get_live(id)?))) {
                 visit(id, sub);
             }
         });
@@ -77,7 +100,7 @@ impl Subscriptions {
     pub(crate) fn any_match(&self, account: &Account, subject: &[u8], test: impl Fn(&Sub) -> bool) -> bool {
         let mut is_found = false;
         account.sublist.for_each_match(subject, |found| {
-            is_found |= found.iter().filter_map(|&id| self.get(id)).any(&test);
+            is_found |= found.iter().filter_map(|&id| self.get_live(id)).any(&test);
         });
         is_found
     }
@@ -151,19 +174,30 @@ impl Subscriptions {
     pub(crate) fn sub_page(
         &self,
         conns: &Connections,
+        accounts: &Accounts,
         account: Option<u32>,
         test: Option<&[u8]>,
         offset: usize,
         limit: usize,
     ) -> SubscriptionPage {
-        let is_selected = |sub: &&Sub| {
-            sub.weight == 0
-                && account.is_none_or(|id| id == sub.account)
-                && test.is_none_or(|subject| subject::matches(&sub.subject, subject))
+        let is_selected =
+            |sub: &Sub| sub.weight == 0 && account.is_none_or(|id| id == sub.account) && !self.has_ended(sub.conn);
+        let mut page = SubscriptionPage { total: 0, subscriptions: Vec::new() };
+        let mut add = |sub: &Sub| {
+            if page.total >= offset && page.subscriptions.len() < limit {
+                page.subscriptions.push(self.sub_view(conns, sub));
+            }
+            page.total += 1;
         };
-        let all = || self.iter().map(|(_, sub)| sub).filter(is_selected);
-        let subscriptions = all().skip(offset).take(limit).map(|sub| self.sub_view(conns, sub)).collect();
-        SubscriptionPage { total: all().count(), subscriptions }
+        let Some(subject) = test else {
+            self.iter().map(|(_, sub)| sub).filter(|sub| is_selected(sub)).for_each(add);
+            return page;
+        };
+        let mut matching = Vec::new();
+        accounts.iter().for_each(|each| self.for_each_match(each, subject, |id, sub| matching.push((id, sub))));
+        matching.sort_unstable_by_key(|&(id, _)| id);
+        matching.into_iter().filter(|(_, sub)| is_selected(sub)).for_each(|(_, sub)| add(sub));
+        page
     }
 
     pub(crate) fn remove(&mut self, conns: &mut Connections, accounts: &mut Accounts, sub_id: u32) -> Option<Sub> {

@@ -167,7 +167,7 @@ impl Connections {
         let interval = conn.admission.ping_interval_ns;
         conn.ping_due_ns = now_ns + interval;
         // A client whose login waits expects PONG as the next line, and its own PONG would not be read.
-        if conn.paused && !(conn.kind.is_server() && conn.is_authenticated()) {
+        if conn.is_advertising || conn.paused && !(conn.kind.is_server() && conn.is_authenticated()) {
             return None;
         }
         let active = conn.last_in_ns != conn.opened_ns && now_ns.saturating_sub(conn.last_in_ns) < interval;
@@ -235,7 +235,8 @@ impl Connections {
 
     /// Pings a server, unless it has yet to answer the last such PING. This one does not count towards `ping_max`.
     pub(crate) fn probe(&mut self, slot: u32, now_ns: u64) {
-        if self.slots.get_mut(slot).is_some_and(|conn| conn.is_authenticated() && conn.delay.begin_probe(now_ns)) {
+        let established = self.slots.get_mut(slot).filter(|conn| conn.is_authenticated() && !conn.is_advertising);
+        if established.is_some_and(|conn| conn.delay.begin_probe(now_ns)) {
             self.send(slot, b"PING\r\n");
         }
     }

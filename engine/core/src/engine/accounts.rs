@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use crate::engine::interest_jobs::Job;
 use crate::engine::Engine;
 use crate::imports::Imports;
 use crate::subjects::mapping::Mappings;
@@ -20,7 +21,7 @@ impl Engine {
             entry.mappings = mappings.filter(|m| !m.is_empty());
             // A connection's last match bypasses mappings, so it must be invalidated too.
             entry.match_cache.reset();
-            self.leafnodes.resync_account(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, account);
+            self.leafnodes.refresh_implicit(&mut self.conns, &self.accounts, account);
             self.jetstream.watches.mark_all_dirty();
         }
     }
@@ -33,7 +34,8 @@ impl Engine {
             self.install_account(last, None);
         }
         let changed: BTreeSet<u32> = changes.iter().map(|(account, _)| *account).collect();
-        self.recount_imported_interest(&changed, false);
+        let counts_interest = self.conns.settings().routes || !self.leafnodes.is_empty();
+        let needs_job = counts_interest && self.accounts.plan_recount(&changes);
         let services: HashSet<_> =
             changes.iter().flat_map(|(account, imports)| imports.service_specs().map(|via| (*account, via))).collect();
         self.services
@@ -47,8 +49,10 @@ impl Engine {
                 self.accounts.add_imports(&mut self.rng, account, imports);
             }
         }
-        self.recount_imported_interest(&changed, true);
-        self.leafnodes.resync_all(&mut self.conns, &self.accounts, &self.subs, &mut self.rng);
+        if needs_job {
+            self.start_interest_job(Job::RecountImports);
+        }
+        changed.iter().for_each(|&account| self.leafnodes.refresh_implicit(&mut self.conns, &self.accounts, account));
         self.jetstream.watches.mark_all_dirty();
     }
 

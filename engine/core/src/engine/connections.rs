@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::cluster::Leafnodes;
 use crate::connections::{Admission, Conn, NoAuthRule};
+use crate::engine::interest_jobs::Job;
 use crate::engine::Engine;
 use crate::monitoring::{AcceptInfo, Event};
 use crate::protocol::errors::CloseReason;
@@ -19,23 +21,37 @@ impl Engine {
         let slot = self.conns.insert(&mut self.accounts, &mut self.rng, admission, now_ns);
         self.apply_rate_limits(slot, now_ns);
         match kind {
-            ConnKind::Route | ConnKind::Sibling => {
-                self.routes.attach(&mut self.conns, &self.accounts, &self.leafnodes, slot)
+            ConnKind::Route => {
+                self.routes.attach(slot);
+                self.start_interest_job(Job::AdvertiseToRoute { slot, cursor: Default::default() });
             }
             ConnKind::JetStream => self.jetstream.attach(&mut self.conns, slot),
-            ConnKind::Router => {
-                self.routes.attach(&mut self.conns, &self.accounts, &self.leafnodes, slot);
-                self.router.attach(&mut self.conns, slot);
+            // The control lines of a role link rely on following all of its interest.
+            ConnKind::Router | ConnKind::Sibling => {
+                self.routes.attach(slot);
+                self.routes.resend_all(&mut self.conns, &self.accounts, &self.leafnodes, slot);
+                if kind == ConnKind::Router {
+                    self.router.attach(&mut self.conns, slot);
+                }
             }
             ConnKind::GatewayIn | ConnKind::GatewayOut => {
-                self.gateways.attach(&mut self.conns, &mut self.accounts, slot, now_ns)
+                self.gateways.attach(&mut self.conns, &mut self.accounts, slot, now_ns);
+                if kind == ConnKind::GatewayIn {
+                    self.start_interest_job(Job::AdvertiseToGateway { slot, cursor: Default::default() });
+                }
             }
             _ if kind.is_leaf() && self.conns.get(slot).is_some_and(Conn::is_authenticated) => {
-                self.leafnodes.attach(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, slot)
+                self.attach_leafnode(slot)
             }
             _ => {}
         }
         slot
+    }
+
+    fn attach_leafnode(&mut self, slot: u32) {
+        self.cancel_advertising(slot);
+        self.leafnodes.attach(&mut self.conns, &self.accounts, &mut self.rng, slot);
+        self.start_interest_job(Job::AdvertiseToLeafnode { slot });
     }
 
     /// Registers a connection from one of the engine's listeners and sends INFO. Closes it with `-ERR` if the
@@ -91,7 +107,7 @@ impl Engine {
             self.conns.send(slot, b"+OK\r\n");
         }
         if is_leaf {
-            self.leafnodes.attach(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, slot);
+            self.attach_leafnode(slot);
         }
         self.conns.start_timers(&mut self.rng, slot, now_ns);
         if is_mqtt {
@@ -106,11 +122,11 @@ impl Engine {
     pub fn set_permissions(&mut self, cid: u64, permissions: Option<Arc<Permissions>>) -> Vec<String> {
         let Some(slot) = self.conns.slot_of(cid) else { return Vec::new() };
         let Some(conn) = self.conns.get_mut(slot) else { return Vec::new() };
-        conn.admission.permissions = permissions;
+        let before = std::mem::replace(&mut conn.admission.permissions, permissions);
         conn.last_match = Default::default();
         if conn.kind.is_leaf() {
             // Leafnode permissions are checked per message, so existing interest can stay.
-            self.leafnodes.resync(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, slot);
+            Leafnodes::apply_permissions(&mut self.conns, slot, before.as_deref());
             return Vec::new();
         }
         if conn.mqtt.is_some() {
@@ -177,7 +193,9 @@ impl Engine {
         self.router.detach(&mut self.conns, slot);
         self.suspend_claims_of(slot);
         self.end_flushes_of(slot);
-        let subs = self.drop_subs(slot);
+        self.cancel_advertising(slot);
+        let subs = self.conns.get(slot).map_or(0, |conn| conn.subs.len() as u32);
+        self.end_subs(slot);
         self.conns.decrement_account_conns(&mut self.accounts, slot);
         self.routes.detach(slot);
         let Some((cid, kind)) = self.conns.mark_closing(&mut self.accounts, slot, reason) else { return };

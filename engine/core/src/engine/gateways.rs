@@ -127,7 +127,7 @@ impl Engine {
         let accounts: Vec<_> = self.accounts.iter().map(|account| account.name.clone()).collect();
         accounts.iter().for_each(|account| self.apply_deferred_interest_of(slot, account));
         if let Some(old) = replaced {
-            self.drop_subs(old);
+            self.end_subs(old);
             self.conns.send(old, &ClaimControl::Flush { id: LAST_FLUSH_ID }.encode());
         }
         self.accounts.reset_match_caches();

@@ -54,7 +54,7 @@ mod tests {
             Some("a subscription is in exactly one sublist")
         );
         assert_eq!(
-            check_after(|engine, slot| engine.conns.get_mut(slot).unwrap().subs.clear()),
+            check_after(|engine, slot| drop(engine.conns.get_mut(slot).unwrap().subs.take())),
             Some("a subscription is listed under its sid by its connection")
         );
         assert_eq!(

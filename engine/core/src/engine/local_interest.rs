@@ -1,73 +1,88 @@
 //! Propagates interest changes to routes, gateways and leafnodes.
 
-use std::collections::BTreeSet;
-
-use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, InterestRef, InterestSource};
-use crate::connections::Sub;
+use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, InterestRef, InterestSource, SubRef};
+use crate::collections::budget::Budget;
 use crate::engine::Engine;
 use crate::protocol::ConnKind;
 use crate::role_link::api_interest::{LOCAL_API_PREFIX, WATCH_SUBJECT};
 use crate::subjects::reserved::THROTTLE_QUEUE;
 
 impl Engine {
-    /// Propagates a change of `delta` in the interest of the connection in `slot`. `origin` is the leafnode cluster if
-    /// a route relayed the interest.
-    pub(super) fn interest_changed(&mut self, slot: u32, origin: Option<u32>, interest: InterestRef<'_>, delta: i64) {
-        let Some(conn) = self.conns.get(slot) else { return };
+    /// Propagates a change of `delta` in the interest of a subscription.
+    pub(super) fn interest_changed(&mut self, sub: SubRef, interest: InterestRef<'_>, delta: i64) {
+        let Some(owner) = InterestOwner::of(&self.conns, sub) else { return };
         let (account_id, subject, queue) = interest;
-        let owner = InterestOwner { slot, kind: conn.kind, cluster: origin.unwrap_or(conn.cluster()) };
-        let advertised = self.conns.settings().routes && self.is_advertised(slot, account_id, subject);
-        let source = InterestSource::from_owner(owner);
+        let advertised = self.is_advertised(sub.slot, account_id, subject);
         if advertised {
             // Servers and jetstream_nodes send their own notices.
             if propagates_to_exporters(owner.kind) && owner.kind != ConnKind::JetStream || owner.kind == ConnKind::Link
             {
                 self.count_api_watch(interest, delta);
             }
-            self.count_interest(source, interest, delta);
+            self.count_interest(InterestSource::from_owner(owner), interest, delta);
         }
         if !self.leafnodes.is_empty() {
             self.leafnodes.update_interest(&mut self.conns, &self.accounts, owner, interest, delta);
         }
-        if !propagates_to_exporters(owner.kind) {
-            return;
-        }
-        let owner = owner.in_exporter();
-        let source = InterestSource::from_owner(owner);
-        for (exporter, remote) in self.accounts.exporter_subjects(account_id, subject) {
-            if advertised {
-                self.count_api_watch((exporter, &remote, queue), delta);
-                self.count_interest(source, (exporter, &remote, queue), delta);
+        if propagates_to_exporters(owner.kind) {
+            for (exporter, remote) in self.accounts.counted_exporter_subjects(sub.id, account_id, subject) {
+                self.count_in_exporter(owner, advertised, (exporter, &remote, queue), delta);
             }
-            self.leafnodes.update_interest(&mut self.conns, &self.accounts, owner, (exporter, &remote, queue), delta);
         }
     }
 
-    /// Removes or adds the interest that the subscriptions of some accounts create in their exporters. Called before
-    /// and after their imports change.
-    pub(super) fn recount_imported_interest(&mut self, accounts: &BTreeSet<u32>, added: bool) {
-        if !self.conns.settings().routes {
-            return;
+    fn count_in_exporter(&mut self, owner: InterestOwner, is_advertised: bool, interest: InterestRef<'_>, delta: i64) {
+        let owner = owner.in_exporter();
+        if is_advertised {
+            self.count_api_watch(interest, delta);
+            self.count_interest(InterestSource::from_owner(owner), interest, delta);
         }
-        let account_subs =
-            self.subs.iter().map(|(_, sub)| sub).filter(|sub| accounts.contains(&sub.account) && !sub.draining);
-        let advertised = account_subs.filter(|sub| {
-            self.is_advertised(sub.conn, sub.account, &sub.subject)
-                && self.conns.get(sub.conn).is_some_and(|conn| propagates_to_exporters(conn.kind))
-        });
-        let source = |sub: &Sub| {
-            InterestOwner::of(&self.conns, sub)
-                .map(InterestOwner::in_exporter)
-                .map_or(InterestSource::Local, InterestSource::from_owner)
-        };
-        let interest: Vec<_> = advertised
-            .map(|sub| (source(sub), sub.account, sub.subject.clone(), sub.queue.clone(), sub.weight.max(1)))
-            .collect();
-        for (source, account_id, subject, queue, weight) in interest {
-            for (exporter, remote) in self.accounts.exporter_subjects(account_id, &subject) {
-                let delta = if added { i64::from(weight) } else { -i64::from(weight) };
-                self.count_api_watch((exporter, &remote, queue.as_deref()), delta);
-                self.count_interest(source, (exporter, &remote, queue.as_deref()), delta);
+        self.leafnodes.update_interest(&mut self.conns, &self.accounts, owner, interest, delta);
+    }
+
+    /// Continues the oldest recount, which moves the interest that subscriptions create in exporters from their
+    /// accounts' former imports to the later ones. Returns whether it is finished.
+    pub(super) fn recount_imported_interest(&mut self, budget: &mut Budget) -> bool {
+        while let Some(from) = self.accounts.recount_position() {
+            let (mut next, mut affected) = (None, None);
+            for (id, sub) in self.subs.iter_from(from) {
+                if budget.is_exhausted() {
+                    next = Some(id);
+                    break;
+                }
+                if self.accounts.is_being_recounted(sub.account) && !sub.draining {
+                    affected = Some(id);
+                    break;
+                }
+                budget.skip();
+            }
+            match (next, affected) {
+                (_, Some(id)) => self.recount_sub(id),
+                (Some(id), None) => {
+                    self.accounts.advance_recount(id);
+                    return false;
+                }
+                (None, None) => break,
+            }
+            budget.spend(1);
+        }
+        self.accounts.end_recount();
+        true
+    }
+
+    fn recount_sub(&mut self, id: u32) {
+        let Some(sub) = self.subs.get(id) else { return };
+        let before = self.accounts.counted_exporter_subjects(id, sub.account, &sub.subject);
+        self.accounts.advance_recount(id + 1);
+        let after = self.accounts.counted_exporter_subjects(id, sub.account, &sub.subject);
+        let owner = InterestOwner::of(&self.conns, SubRef::new(id, sub)).filter(|_| before != after);
+        let Some(owner) = owner.filter(|owner| propagates_to_exporters(owner.kind)) else { return };
+        let advertised = self.is_advertised(sub.conn, sub.account, &sub.subject);
+        let (queue, weight) = (sub.queue.clone(), i64::from(sub.weight.max(1)));
+        // Interest that both imports create is never withdrawn.
+        for (subjects, delta) in [(after, weight), (before, -weight)] {
+            for (exporter, remote) in subjects {
+                self.count_in_exporter(owner, advertised, (exporter, &remote, queue.as_deref()), delta);
             }
         }
     }
@@ -79,13 +94,12 @@ impl Engine {
             self.count_interest(InterestSource::Local, (account_id, &subject, None), 1);
         }
         self.leafnodes.set_service_reply_prefix(account_id, prefix);
-        if !self.leafnodes.is_empty() {
-            self.leafnodes.resync_account(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, account_id);
-        }
+        self.leafnodes.refresh_implicit(&mut self.conns, &self.accounts, account_id);
     }
 
+    /// Returns whether routes and gateways learn of a connection's interest.
     fn is_advertised(&self, slot: u32, account: u32, subject: &[u8]) -> bool {
-        match self.conns.get(slot).map(|conn| conn.kind) {
+        match self.conns.get(slot).filter(|_| self.conns.settings().routes).map(|conn| conn.kind) {
             Some(
                 ConnKind::Client
                 | ConnKind::Link

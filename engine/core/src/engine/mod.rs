@@ -19,6 +19,7 @@ mod client_input;
 mod connections;
 mod gateways;
 mod holds;
+mod interest_jobs;
 mod invariants;
 mod jetstream_link;
 mod lame_duck;
@@ -54,6 +55,7 @@ pub use crate::settings::Settings;
 
 pub use api_requests::LocalServer;
 pub use client_input::FeedResult;
+pub use monitoring::ObjectCounts;
 pub use rate_limits::RateReports;
 
 /// The sans-IO state machine that parses input, routes messages and queues output.
@@ -66,6 +68,7 @@ pub struct Engine {
     routes: Routes,
     gateways: Gateways,
     leafnodes: Leafnodes,
+    interest_jobs: interest_jobs::InterestJobs,
     services: ServiceRequests,
     /// Role link state, used in a router.
     jetstream: JetStreamLink,
@@ -74,7 +77,7 @@ pub struct Engine {
     claims: claims::ClaimState,
     evictions: lame_duck::Evictions,
     awaited_streams: new_streams::AwaitedStreams,
-    /// Clients whose paused input may continue.
+    /// Connections whose paused input may continue.
     resumed: Vec<u64>,
     holds: Holds,
     rates: rate_limits::RateLimits,
@@ -109,6 +112,7 @@ impl Engine {
             routes: Routes::default(),
             gateways: Gateways::default(),
             leafnodes: Leafnodes::default(),
+            interest_jobs: Default::default(),
             services: ServiceRequests::new(seed),
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),

@@ -12,10 +12,24 @@ use crate::monitoring::{
 /// Number of possible rolls for a weighted mapping.
 const ROLLS: u32 = 100;
 
+/// The objects whose number decides how much memory an engine needs.
+#[derive(Debug, Clone, Copy)]
+pub struct ObjectCounts {
+    /// Local subscriptions and remote interest.
+    pub subscriptions: usize,
+    /// Open and closing connections.
+    pub connections: usize,
+}
+
 impl Engine {
     /// Returns the engine-wide counters.
     pub fn totals(&self) -> Totals {
         Totals { subs: self.subs.len() as u64, mqtt: self.mqtt.totals(), ..self.conns.totals() }
+    }
+
+    /// Returns the numbers of subscriptions and of connections that take memory.
+    pub fn object_counts(&self) -> ObjectCounts {
+        ObjectCounts { subscriptions: self.subs.len(), connections: self.conns.len() }
     }
 
     /// Returns what was refused or dropped since the last call.
@@ -115,7 +129,7 @@ impl Engine {
     /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,
     /// includes only those that match that subject.
     pub fn sub_page(&self, account: Option<u32>, test: Option<&[u8]>, offset: usize, limit: usize) -> SubscriptionPage {
-        self.subs.sub_page(&self.conns, account, test, offset, limit)
+        self.subs.sub_page(&self.conns, &self.accounts, account, test, offset, limit)
     }
 
     /// Returns whether each subject has any receiver other than the control plane. The stamp is `interest_generation`.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::InterestRef;
+use crate::cluster::{InterestRef, SubRef};
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::claim::is_claim;
@@ -82,13 +82,13 @@ impl Engine {
         };
         let key = remote_sub_key(account_id, origin, subject, name);
         let (interest, weight) = ((account_id, subject, name), queue.map_or(1, |(_, weight)| weight));
-        let before = match conn.subs.get(key.as_slice()).and_then(|&existing| self.subs.get_mut(existing)) {
-            Some(existing) if existing.draining => {
+        let (id, before) = match conn.subs.get(key.as_slice()).and_then(|&id| Some((id, self.subs.get_mut(id)?))) {
+            Some((id, existing)) if existing.draining => {
                 existing.draining = false;
-                0
+                (id, 0)
             }
-            Some(existing) if existing.weight == weight => return,
-            Some(existing) => std::mem::replace(&mut existing.weight, weight),
+            Some((_, existing)) if existing.weight == weight => return,
+            Some((id, existing)) => (id, std::mem::replace(&mut existing.weight, weight)),
             None if conn.subs.len() + conn.deferred_interest.len() >= conn.admission.subs_max as usize => {
                 return self.close_for_max_subs(slot);
             }
@@ -97,7 +97,7 @@ impl Engine {
                 return added.filter(|_| is_claim(name)).into_iter().for_each(|claim| self.add_claim(claim));
             }
         };
-        self.announce_remote_sub(slot, origin, interest, (before, weight));
+        self.announce_remote_sub(SubRef { id, slot, origin }, interest, (before, weight));
     }
 
     /// Adds interest under `key`, and returns its ID unless the connection has it already.
@@ -130,16 +130,16 @@ impl Engine {
             queue: queue.map(Into::into),
             sid: key.into(),
         });
-        self.announce_remote_sub(slot, origin, interest, (0, weight));
+        self.announce_remote_sub(SubRef { id, slot, origin }, interest, (0, weight));
         Some(id)
     }
 
     /// Propagates remote interest whose weight has changed.
-    fn announce_remote_sub(&mut self, slot: u32, origin: Option<u32>, interest: InterestRef<'_>, weights: (u32, u32)) {
-        let ((account_id, subject, _), (before, weight)) = (interest, weights);
+    fn announce_remote_sub(&mut self, sub: SubRef, interest: InterestRef<'_>, (before, weight): (u32, u32)) {
+        let ((account_id, subject, _), slot) = (interest, sub.slot);
         self.on_sub_added(slot, interest);
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
-            self.interest_changed(slot, origin, interest, i64::from(weight) - i64::from(before));
+            self.interest_changed(sub, interest, i64::from(weight) - i64::from(before));
         }
         if before == 0 {
             self.gateways.count_peer_interest(&mut self.conns, &self.accounts, slot, interest, true);
@@ -156,10 +156,11 @@ impl Engine {
             .conns
             .get(slot)
             .and_then(|conn| conn.subs.get(remote_sub_key(account_id, None, subject, None).as_slice()));
-        let Some(sub) = existing.and_then(|&sub| self.subs.get_mut(sub)).filter(|sub| !sub.draining) else { return };
+        let Some(&id) = existing else { return };
+        let Some(sub) = self.subs.get_mut(id).filter(|sub| !sub.draining) else { return };
         sub.draining = true;
         self.accounts.invalidate_matches(account_id, subject);
-        self.interest_changed(slot, None, (account_id, subject, None), -1);
+        self.interest_changed(SubRef { id, slot, origin: None }, (account_id, subject, None), -1);
     }
 
     /// Removes a route's interest in an account that is moving to another route.
@@ -236,9 +237,7 @@ impl Engine {
     /// Resends all interest to a route whose earlier permissions may have made it ignore some.
     pub fn resend_route_interest(&mut self, cid: u64) {
         let Some(slot) = self.conns.slot_of(cid).filter(|slot| self.routes.peers().contains(slot)) else { return };
-        self.routes.resend_interest(&mut self.conns, &self.accounts, &self.leafnodes, slot, |conn, scope, subject| {
-            conn.may_import(scope, subject).then_some(true)
-        });
+        self.routes.resend_all(&mut self.conns, &self.accounts, &self.leafnodes, slot);
         self.run_deferred();
     }
 }

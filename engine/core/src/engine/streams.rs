@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::cluster::SubRef;
 use crate::engine::Engine;
 use crate::monitoring::Backlog;
 use crate::protocol::claim::{GroupKey, Mark, Receipt};
@@ -63,10 +64,12 @@ impl Engine {
     /// have already sent on to another member. Returns `None` if the subscription is no member of a queue group.
     fn set_member_draining(&mut self, sid: &[u8], is_draining: bool) -> Option<()> {
         let slot = self.router.subscriber()?;
-        let sub = self.subs.get_mut(*self.conns.get(slot)?.subs.get(sid)?)?;
+        let id = *self.conns.get(slot)?.subs.get(sid)?;
+        let sub = self.subs.get_mut(id)?;
         let (queue, subject, account) = (sub.queue.clone()?, sub.subject.clone(), sub.account);
         if std::mem::replace(&mut sub.draining, is_draining) != is_draining {
-            self.interest_changed(slot, None, (account, &subject, Some(&queue)), if is_draining { -1 } else { 1 });
+            let delta = if is_draining { -1 } else { 1 };
+            self.interest_changed(SubRef { id, slot, origin: None }, (account, &subject, Some(&queue)), delta);
         }
         Some(())
     }

@@ -1,8 +1,6 @@
 //! SUB and UNSUB handling.
 
-use std::collections::HashMap;
-
-use crate::cluster::InterestRef;
+use crate::cluster::{InterestRef, SubRef};
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::monitoring::RefusalCause;
@@ -62,7 +60,7 @@ impl Engine {
         let filtered = conn.admission.permissions.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
         conn.filters_deliveries |= filtered;
         let created_ns = conn.last_in_ns;
-        subs.insert(conn, account, subject, |position| Sub {
+        let id = subs.insert(conn, account, subject, |position| Sub {
             conn: slot,
             account: account_id,
             delivered: 0,
@@ -80,7 +78,7 @@ impl Engine {
         account.newest_sub_ns = created_ns;
         self.on_sub_added(slot, (account_id, subject, queue));
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
-            self.interest_changed(slot, None, (account_id, subject, queue), 1);
+            self.interest_changed(SubRef { id, slot, origin: None }, (account_id, subject, queue), 1);
         }
     }
 
@@ -142,7 +140,7 @@ impl Engine {
         self.review_holds(sub.account, &sub.subject, change);
         if !sub.draining && (self.conns.settings().routes || !self.leafnodes.is_empty()) {
             let delta = -i64::from(sub.weight.max(1));
-            self.interest_changed(sub.conn, sub.origin, (sub.account, &sub.subject, sub.queue.as_deref()), delta);
+            self.interest_changed(SubRef::new(sub_id, &sub), (sub.account, &sub.subject, sub.queue.as_deref()), delta);
         }
         if sub.weight > 0 {
             self.gateways.count_peer_interest(
@@ -155,16 +153,10 @@ impl Engine {
         }
     }
 
-    /// Removes all of a connection's subscriptions and returns their count.
-    pub(super) fn drop_subs(&mut self, slot: u32) -> u32 {
-        let Some(conn) = self.conns.get_mut(slot) else { return 0 };
-        // A default map would lose the hash seed.
-        let empty = HashMap::with_hasher(conn.subs.hasher().clone());
-        let subs = std::mem::replace(&mut conn.subs, empty);
-        for &sub_id in subs.values() {
-            self.remove_sub(sub_id);
-        }
-        subs.len() as u32
+    /// Removes all of a connection's subscriptions.
+    pub(super) fn drop_subs(&mut self, slot: u32) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.subs.take().values().for_each(|&sub_id| self.remove_sub(sub_id));
     }
 
     /// Removes the subscriptions that permissions no longer allow and sends `-ERR` for each.

@@ -11,6 +11,8 @@ impl Engine {
             self.conns.next_timer_ns(),
             self.services.responses.next_due_ns(),
             self.conns.next_trim_ns(),
+            self.conns.next_violation_report_ns(),
+            self.interest_jobs.next_due_ns(),
             self.jetstream.watches.next_due_ns(),
             self.router.next_due_ns(),
             self.claims.next_due_ns(),
@@ -25,7 +27,7 @@ impl Engine {
         .min()
     }
 
-    /// Returns the IDs of the clients whose paused input may continue.
+    /// Returns the IDs of the connections whose paused input may continue.
     pub fn take_resumed(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.resumed)
     }
@@ -39,6 +41,8 @@ impl Engine {
     pub fn tick_with_sockets(&mut self, now_ns: u64, activity_of: impl Fn(u32) -> Option<LinkActivity>) {
         self.services.report_expired_requests(&mut self.conns, now_ns);
         self.conns.trim_buffer_pool(now_ns);
+        self.conns.report_due_violations(now_ns);
+        self.tick_interest_jobs();
         while let Some(slot) = self.conns.pop_due_timer(now_ns) {
             let activity = self.conns.get(slot).filter(|conn| conn.kind.is_server()).and_then(|_| activity_of(slot));
             match self.conns.run_conn_timers(&mut self.accounts, slot, activity, now_ns) {

@@ -101,6 +101,8 @@ pub(crate) struct StreamImport {
     pub remote: Box<[u8]>,
     /// Subject filter in the importing account.
     pub local: Box<[u8]>,
+    /// The local subject as it was configured.
+    to: Box<[u8]>,
     pub to_local: Transform,
     pub to_remote: Transform,
     pub allow_trace: bool,
@@ -161,6 +163,14 @@ impl Imports {
         self.streams.is_empty() && self.services.is_empty()
     }
 
+    /// Returns whether both map a subscription to the same subjects in the same exporters.
+    pub(crate) fn has_same_streams(&self, other: &Self) -> bool {
+        fn mapping(stream: &StreamImport) -> (u32, &[u8], &[u8]) {
+            (stream.exporter, &stream.remote, &stream.to)
+        }
+        self.streams.iter().map(mapping).eq(other.streams.iter().map(mapping))
+    }
+
     /// Returns the exporting account of each import.
     pub(crate) fn exporters(&self) -> impl Iterator<Item = u32> + '_ {
         let streams = self.streams.iter().map(|stream| stream.exporter);
@@ -203,6 +213,7 @@ fn compile_stream(spec: StreamImportSpec) -> Result<StreamImport, ImportError> {
         exporter: spec.exporter,
         remote: spec.subject.into(),
         local,
+        to: spec.to.into(),
         to_local,
         to_remote,
         allow_trace: spec.allow_trace,

@@ -209,6 +209,8 @@ pub enum Event {
         queue: Box<[u8]>,
         /// Subscription ID, or empty.
         sid: Box<[u8]>,
+        /// If this is not 0, the event stands for so many violations that got none, and describes the first of them.
+        unreported: u64,
     },
     /// A subscription reached its auto-unsubscribe limit. Requires `Settings::debug_events`.
     AutoUnsubscribed {

@@ -32,19 +32,16 @@ pub(crate) fn mark_shared_gateways(
 ) {
     let Some(account) = accounts.get(system_account).filter(|account| account.system) else { return };
     let (mut local, mut remote) = (Vec::new(), Vec::new());
-    account.sublist.for_each_match(META_GROUP_SUBJECT, |found| {
-        for sub in found.iter().filter_map(|&sub| subs.get(sub)).filter(|sub| *sub.subject == *META_GROUP_SUBJECT) {
-            match conns.get(sub.conn).map(|conn| conn.kind) {
-                Some(ConnKind::GatewayOut) => remote.push(sub),
-                Some(ConnKind::JetStream | ConnKind::Route) => local.push(&sub.queue),
-                _ => {}
-            }
+    subs.for_each_match(account, META_GROUP_SUBJECT, |_, sub| {
+        match conns.get(sub.conn).filter(|_| *sub.subject == *META_GROUP_SUBJECT).map(|conn| conn.kind) {
+            Some(ConnKind::GatewayOut) => remote.push(sub),
+            Some(ConnKind::JetStream | ConnKind::Route) => local.push(&sub.queue),
+            _ => {}
         }
     });
     let mut nats_servers = Vec::new();
-    account.sublist.for_each_match(NATS_SERVER_META_SUBJECT, |found| {
-        let found = found.iter().filter_map(|&sub| subs.get(sub));
-        nats_servers.extend(found.filter(|sub| *sub.subject == *NATS_SERVER_META_SUBJECT).map(|sub| sub.conn));
+    subs.for_each_match(account, NATS_SERVER_META_SUBJECT, |_, sub| {
+        nats_servers.extend((*sub.subject == *NATS_SERVER_META_SUBJECT).then_some(sub.conn));
     });
     let is_route = |&slot: &u32| conns.get(slot).is_some_and(|conn| conn.kind == ConnKind::Route);
     let runs_own_group = !local.is_empty() && !nats_servers.iter().any(is_route);

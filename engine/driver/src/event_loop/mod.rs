@@ -7,6 +7,7 @@ mod accept;
 mod backpressure;
 mod close;
 mod flush;
+mod memory;
 mod rate_limits;
 mod read_ahead;
 pub(crate) mod shared;
@@ -70,6 +71,7 @@ pub struct EventLoop {
     listeners: Vec<Listener>,
     accept_paused_until: Option<u64>,
     report_due: Option<u64>,
+    memory: memory::MemoryReturn,
     blocks: BlockPool,
     /// Read buffer for input that is not borrowed after processing.
     scratch: Vec<u8>,
@@ -111,6 +113,7 @@ impl EventLoop {
             listeners: Vec::new(),
             accept_paused_until: None,
             report_due: None,
+            memory: Default::default(),
             blocks: BlockPool::default(),
             scratch: vec![0; BLOCK_BYTES],
             decoded: Vec::new(),
@@ -249,7 +252,7 @@ impl EventLoop {
         let own = self.timers.peek().map(|Reverse((due, _, _))| *due);
         let jobs = (!self.offload.may_sleep()).then_some(self.now_ns);
         let delayed = self.delayed.front().map(|(due, _, _)| *due);
-        [own, jobs, delayed, self.engine.next_due_ns(), self.accept_paused_until, self.report_due]
+        [own, jobs, delayed, self.engine.next_due_ns(), self.accept_paused_until, self.report_due, self.memory.due_ns]
             .into_iter()
             .flatten()
             .min()
@@ -293,6 +296,9 @@ impl EventLoop {
             self.resume_cid(cid);
         }
         self.serve_turns();
+        if self.memory.observe(self.engine.object_counts(), self.now_ns) {
+            allocator::trim();
+        }
     }
 
     fn set_timer(&mut self, slot: u32, after_ns: u64) {

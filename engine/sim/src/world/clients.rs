@@ -82,6 +82,7 @@ impl World {
                     let bytes = [&subject[..], b" ", &reply, b" ", &headers, &payload].concat();
                     self.internal_frames.push(Frame { bytes, message: Some((tag.to_string().into_bytes(), number)) });
                 }
+                Event::PermissionViolation { unreported: 1.., .. } => {}
                 Event::PermissionViolation { kind, subject, queue, .. } => {
                     self.violations.push((kind, subject.into(), queue.into()));
                 }

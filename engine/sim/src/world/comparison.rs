@@ -42,7 +42,11 @@ impl World {
         }
         for violation in &plan.violations {
             let actual = if self.violations.is_empty() { None } else { Some(self.violations.remove(0)) };
-            ensure(actual.as_ref() == Some(violation), || format!("violation {actual:?} instead of {violation:?}"))?;
+            // The engine only counts some of a connection's later violations.
+            let is_counted = !self.violators.insert(cid) && actual.is_none();
+            ensure(is_counted || actual.as_ref() == Some(violation), || {
+                format!("violation {actual:?} instead of {violation:?}")
+            })?;
         }
         let output_lost = |world: &Self, cid: u64| {
             let slow = world.closed.get(&cid).is_some_and(|end| is_slow(end.reason));

@@ -4,10 +4,12 @@
 //! zero; queue weights are not propagated. A new inbound gateway receives the full interest of every account between
 //! start and complete commands, which puts it in interest-only mode.
 
+use std::collections::BTreeSet;
+
 use crate::accounts::{Account, Accounts};
 use crate::cluster::gateways::Gateways;
 use crate::cluster::interest::{adjust_count, interest_key, push_interest, split_interest, InterestRef};
-use crate::collections::hash::BytesMap;
+use crate::collections::budget::Budget;
 use crate::connections::{Conn, Connections};
 use crate::protocol::claim::is_claim;
 use crate::protocol::ConnKind;
@@ -16,6 +18,16 @@ use crate::subjects::reserved::THROTTLE_QUEUE;
 const START: u8 = b'2';
 const COMPLETE: u8 = b'3';
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// Where the sending of all interest to an inbound gateway continues.
+#[derive(Debug, Default)]
+pub(crate) struct GatewayCursor {
+    has_sent_queues: bool,
+    account: u32,
+    part: usize,
+    /// Accounts and keys.
+    claims: BTreeSet<(u32, Box<[u8]>)>,
+}
 
 impl Gateways {
     /// Increments or decrements cluster-wide interest in a subject.
@@ -60,38 +72,80 @@ impl Gateways {
         }
     }
 
-    /// Sends all interest to an inbound gateway: queue groups first, then plain interest by account. Claims come last,
-    /// because each ends a suspension, whose placeholders stand in for the plain interest.
-    pub(super) fn send_gateway_interest(&self, conns: &mut Connections, accounts: &Accounts, slot: u32) {
-        let Some(conn) = conns.get(slot) else { return };
-        let (mut batch, mut claims) = (Vec::new(), Vec::new());
-        for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
-            for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
-                if queue.is_some() && accepts_interest(conn, account, subject, queue) {
-                    let out = if is_claim(queue) { &mut claims } else { &mut batch };
-                    push_interest(out, b"RS", [&*account.name], (subject, queue), 1);
-                }
+    /// Continues to send all interest to an inbound gateway, and returns whether it has finished. Queue groups come
+    /// first, then plain interest by account, then claims, and then a PING. Each claim ends a suspension, whose
+    /// placeholders stand in for the plain interest.
+    pub(crate) fn advertise(
+        &self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        slot: u32,
+        cursor: &mut GatewayCursor,
+        budget: &mut Budget,
+    ) -> bool {
+        let Some(conn) = conns.get(slot) else { return true };
+        let (mut lines, mut is_finished) = (Vec::new(), false);
+        while !is_finished && !budget.is_exhausted() {
+            match accounts.get(cursor.account) {
+                Some(account)
+                    if !account.name.is_empty() && self.push_part(&mut lines, conn, account, cursor, budget) => {}
+                Some(_) => (cursor.account, cursor.part) = (cursor.account + 1, 0),
+                None if cursor.has_sent_queues => is_finished = true,
+                None => (cursor.has_sent_queues, cursor.account) = (true, 0),
             }
         }
-        for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
-            push_account(&mut batch, &self.info, account, counts, conn);
+        for (account_id, key) in cursor.claims.iter().filter(|_| is_finished) {
+            let is_current = self.interest.get(*account_id as usize).is_some_and(|counts| counts.contains_key(key));
+            if let Some(account) = accounts.get(*account_id).filter(|_| is_current) {
+                push_interest(&mut lines, b"RS", [&*account.name], split_interest(key), 1);
+            }
         }
-        batch.append(&mut claims);
-        if !batch.is_empty() {
-            conns.send_interest(slot, &batch);
+        if !lines.is_empty() {
+            conns.send_interest(slot, &lines);
         }
+        if is_finished {
+            conns.send(slot, b"PING\r\n");
+        }
+        is_finished
     }
 
-    /// Sends a new account's interest to all inbound gateways.
+    /// Encodes the next part of the cursor's account. Returns false if none was left. The plain interest of an account
+    /// stands between the start and complete commands.
+    fn push_part(
+        &self,
+        out: &mut Vec<u8>,
+        conn: &Conn,
+        account: &Account,
+        cursor: &mut GatewayCursor,
+        budget: &mut Budget,
+    ) -> bool {
+        let part = self.interest.get(cursor.account as usize).and_then(|counts| counts.part(cursor.part));
+        if cursor.has_sent_queues && (cursor.part == 0 || part.is_none()) {
+            push_command(out, &self.info, if part.is_some() { START } else { COMPLETE }, &account.name);
+        }
+        let Some(part) = part else { return false };
+        cursor.part += 1;
+        budget.spend(part.len() + 1);
+        for (key, _) in part {
+            let (subject, queue) = split_interest(key);
+            match queue.is_none() == cursor.has_sent_queues && accepts_interest(conn, account, subject, queue) {
+                true if is_claim(queue) => drop(cursor.claims.insert((cursor.account, key.clone()))),
+                true => push_interest(out, b"RS", [&*account.name], (subject, queue), 1),
+                false => {}
+            }
+        }
+        true
+    }
+
+    /// Sends a new account's plain interest to all inbound gateways.
     pub(crate) fn announce_account(&self, conns: &mut Connections, accounts: &Accounts, account_id: u32) {
-        let Some(account) = accounts.get(account_id).filter(|_| !self.inbound.is_empty()) else {
-            return;
-        };
-        let Some(counts) = self.interest.get(account_id as usize) else { return };
+        let Some(account) = accounts.get(account_id) else { return };
         for &slot in &self.inbound {
-            let mut batch = Vec::new();
-            conns.get(slot).into_iter().for_each(|conn| push_account(&mut batch, &self.info, account, counts, conn));
-            conns.send_interest(slot, &batch);
+            let Some(conn) = conns.get(slot) else { continue };
+            let mut cursor = GatewayCursor { has_sent_queues: true, account: account_id, ..GatewayCursor::default() };
+            let mut lines = Vec::new();
+            while self.push_part(&mut lines, conn, account, &mut cursor, &mut Budget::unlimited()) {}
+            conns.send_interest(slot, &lines);
         }
     }
 }
@@ -100,17 +154,6 @@ impl Gateways {
 fn accepts_interest(conn: &Conn, account: &Account, subject: &[u8], queue: Option<&[u8]>) -> bool {
     let is_extension = queue == Some(THROTTLE_QUEUE) || account.subject_scope(subject).is_internal();
     (conn.admission.natsfleet || !is_extension) && (conn.follows_claims() || !is_claim(queue))
-}
-
-/// Encodes an account's plain interest between the start and complete commands.
-fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &BytesMap<u32>, conn: &Conn) {
-    push_command(out, info, START, &account.name);
-    for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
-        if queue.is_none() && accepts_interest(conn, account, subject, queue) {
-            push_interest(out, b"RS", [&*account.name], (subject, None), 1);
-        }
-    }
-    push_command(out, info, COMPLETE, &account.name);
 }
 
 fn push_command(out: &mut Vec<u8>, info: &[u8], command: u8, account: &[u8]) {

@@ -8,8 +8,10 @@
 mod interest;
 mod replies;
 
+pub(crate) use self::interest::GatewayCursor;
 use crate::accounts::Accounts;
-use crate::collections::hash::{seeded_state, BytesMap};
+use crate::cluster::interest::InterestCounts;
+use crate::collections::hash::seeded_state;
 use crate::connections::{Connections, GatewayPhase, GatewayState};
 use crate::protocol::ConnKind;
 
@@ -23,13 +25,13 @@ pub(crate) struct Gateways {
     outbound: Vec<u32>,
     inbound: Vec<u32>,
     /// Cluster-wide interest, indexed by account ID. Each interested server counts once.
-    interest: Vec<BytesMap<u32>>,
+    interest: Vec<InterestCounts>,
 }
 
 impl Gateways {
     /// Extends the per-account state. Call once for each new account, in ID order.
     pub(crate) fn add_account(&mut self, seed: u64) {
-        self.interest.push(BytesMap::with_hasher(seeded_state(seed)));
+        self.interest.push(InterestCounts::with_hasher(seeded_state(seed)));
     }
 
     #[inline]
@@ -47,7 +49,7 @@ impl Gateways {
         self.reply_prefix = reply_prefix.into();
     }
 
-    /// Registers a newly established gateway connection.
+    /// Registers a newly established gateway connection. An inbound one gets its PING from `advertise`.
     pub(crate) fn attach(&mut self, conns: &mut Connections, accounts: &mut Accounts, slot: u32, now_ns: u64) {
         let Some(conn) = conns.get_mut(slot) else { return };
         conn.gateway = Some(Box::new(GatewayState::new(conn.admission.interest_only)));
@@ -56,13 +58,9 @@ impl Gateways {
         conn.ping_sent_ns = now_ns;
         conn.pings_out = 1;
         if inbound {
-            self.inbound.push(slot);
-            self.send_gateway_interest(conns, accounts, slot);
-        } else if self
-            .outbound_beside(conns, slot)
-            .and_then(|old| conns.get(old))
-            .is_some_and(|old| old.admission.claims)
-        {
+            return self.inbound.push(slot);
+        }
+        if self.outbound_beside(conns, slot).and_then(|old| conns.get(old)).is_some_and(|old| old.admission.claims) {
             conns.set_gateway_phase(slot, GatewayPhase::Joining);
         } else {
             self.outbound.push(slot);

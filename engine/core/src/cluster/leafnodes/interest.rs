@@ -6,17 +6,21 @@
 //! `_GR_.>`.
 //!
 //! Each connection counts its advertised interest, so updates are sent only for the first and last subscription and for
-//! queue weight changes. A configuration change rebuilds the table and sends the difference.
+//! queue weight changes.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::accounts::Accounts;
 use crate::cluster::interest::{
-    adjust_count, interest_key, propagates_to_exporters, push_interest, split_interest, InterestOwner, InterestRef,
+    adjust_count, interest_key, propagates_to_exporters, push_interest, send_lines, split_interest, InterestOwner,
+    InterestRef, SubRef,
 };
 use crate::cluster::is_callout_inbox;
 use crate::cluster::leafnodes::{Leafnodes, LOOP_PREFIX};
-use crate::collections::hash::{seeded_state, BytesMap, Rng};
+use crate::collections::budget::Budget;
 use crate::connections::{Conn, Connections, Subscriptions};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
+use crate::subjects::permissions::Permissions;
 use crate::subjects::reserved::{is_router_queue, SubjectScope};
 
 impl Leafnodes {
@@ -39,129 +43,140 @@ impl Leafnodes {
         let system = account.system;
         let key = interest_key(subject, queue);
         for &slot in slots {
-            let Some(conn) = conns.get_mut(slot) else { continue };
-            if !should_advertise(conn, slot, owner, system, subject) {
+            let is_counted = |conn: &Conn| conn.leaf.as_ref().is_some_and(|leaf| owner.sub_id < leaf.counted_below);
+            if conns
+                .get(slot)
+                .is_some_and(|conn| is_counted(conn) && should_advertise(conn, slot, owner, system, subject))
+            {
+                count_and_send(conns, slot, &key, delta);
+            }
+        }
+    }
+
+    /// Continues to count and send the subscriptions for a new connection. Returns whether it has finished.
+    pub(crate) fn advertise(
+        &self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        subs: &Subscriptions,
+        slot: u32,
+        budget: &mut Budget,
+    ) -> bool {
+        let Some((conn, leaf)) = conns.get(slot).and_then(|conn| Some((conn, conn.leaf.as_ref()?))) else {
+            return true;
+        };
+        let account_id = conn.admission.account;
+        let system = accounts.get(account_id).is_some_and(|account| account.system);
+        let (mut found, mut counted_below) = (Vec::new(), u32::MAX);
+        for (id, sub) in subs.iter_from(leaf.counted_below) {
+            if budget.is_exhausted() {
+                counted_below = id;
+                break;
+            }
+            let imported = accounts.counted_exporter_subjects(id, sub.account, &sub.subject);
+            if sub.account != account_id && imported.is_empty() {
+                budget.skip();
                 continue;
             }
-            let Some(leaf) = &mut conn.leaf else { continue };
-            let (before, count) = adjust_count(&mut leaf.advertised, &key, delta);
-            if count != before && (queue.is_some() || count == 0 || before == 0) {
-                let mut line = Vec::new();
-                push_interest(&mut line, b"LS", [], split_interest(&key), count);
-                conns.send_interest(slot, &line);
+            budget.spend(1 + imported.len());
+            let is_interest = !sub.draining && !sub.queue.as_deref().is_some_and(is_router_queue);
+            let Some(owner) = InterestOwner::of(conns, SubRef::new(id, sub)).filter(|_| is_interest) else { continue };
+            let own = (sub.account == account_id).then_some((owner, &*sub.subject));
+            let imported =
+                imported.iter().filter(|(exporter, _)| *exporter == account_id && propagates_to_exporters(owner.kind));
+            for (owner, subject) in
+                own.into_iter().chain(imported.map(|(_, remote)| (owner.in_exporter(), &remote[..])))
+            {
+                if should_advertise(conn, slot, owner, system, subject) {
+                    found.push((interest_key(subject, sub.queue.as_deref()), sub.weight.max(1)));
+                }
             }
         }
+        let Some(conn) = conns.get_mut(slot) else { return true };
+        let (mut lines, mut queues) = (Vec::new(), BTreeMap::new());
+        for (key, weight) in &found {
+            match count(conn, key, (*weight).into()) {
+                Some(weight) if split_interest(key).1.is_some() => drop(queues.insert(key, weight)),
+                Some(count) => push_line(&mut lines, key, count),
+                None => {}
+            }
+        }
+        queues.into_iter().for_each(|(key, weight)| push_line(&mut lines, key, weight));
+        conn.leaf.iter_mut().for_each(|leaf| leaf.counted_below = counted_below);
+        send_lines(conns, slot, &lines);
+        counted_below == u32::MAX
     }
 
-    /// Rebuilds the interest advertised to a leafnode connection and sends the difference.
-    pub(crate) fn resync(
-        &self,
-        conns: &mut Connections,
-        accounts: &Accounts,
-        subs: &Subscriptions,
-        rng: &mut Rng,
-        slot: u32,
-    ) {
-        let table = self.build_interest(conns, accounts, subs, rng, slot);
-        let Some(leaf) = conns.get_mut(slot).and_then(|conn| conn.leaf.as_mut()) else { return };
-        let before = std::mem::replace(&mut leaf.advertised, table);
+    /// Sends a hub the difference that its new permissions make.
+    pub(crate) fn apply_permissions(conns: &mut Connections, slot: u32, before: Option<&Permissions>) {
+        let Some(conn) = conns.get(slot).filter(|conn| conn.kind == ConnKind::LeafHub) else { return };
+        let after = conn.admission.permissions.as_deref();
+        let Some(leaf) = conn.leaf.as_ref().filter(|_| before.is_some() || after.is_some()) else { return };
         let mut lines = Vec::new();
-        for key in before.keys().filter(|key| !leaf.advertised.contains_key(*key)) {
-            lines.push((key.clone(), 0));
-        }
-        for (key, &count) in &leaf.advertised {
-            let known = before.get(key).copied().unwrap_or(0);
-            if known == 0 || (known != count && split_interest(key).1.is_some()) {
-                lines.push((key.clone(), count));
+        for (key, &count) in leaf.advertised.iter() {
+            let [was_permitted, is_permitted] = [before, after].map(|each| permits_interest(each, key));
+            if was_permitted != is_permitted {
+                push_line(&mut lines, key, if is_permitted { count } else { 0 });
             }
         }
-        let mut batch = Vec::new();
-        for (key, count) in lines {
-            push_interest(&mut batch, b"LS", [], split_interest(&key), count);
-            if conns.settings().trace {
-                // Send each line separately so that it gets its own trace entry.
-                conns.send_interest(slot, &std::mem::take(&mut batch));
-            }
+        send_lines(conns, slot, &lines);
+    }
+
+    /// Sends an account's connections the changes in the subjects that need no subscription.
+    pub(crate) fn refresh_implicit(&mut self, conns: &mut Connections, accounts: &Accounts, account_id: u32) {
+        if self.in_account(account_id).is_empty() {
+            return;
         }
-        if !batch.is_empty() {
-            conns.send_interest(slot, &batch);
+        let after = self.list_implicit(conns, accounts, account_id);
+        let Some(state) = self.by_account.get_mut(account_id as usize) else { return };
+        let before = std::mem::replace(&mut state.implicit, after);
+        let added = state.implicit.difference(&before).map(|subject| (subject, 1));
+        for (subject, delta) in added.chain(before.difference(&state.implicit).map(|subject| (subject, -1))) {
+            state.slots.iter().for_each(|&slot| count_and_send(conns, slot, subject, delta));
         }
     }
 
-    /// Resyncs an account's leafnode connections after its configuration changes.
-    pub(crate) fn resync_account(
-        &self,
-        conns: &mut Connections,
-        accounts: &Accounts,
-        subs: &Subscriptions,
-        rng: &mut Rng,
-        account_id: u32,
-    ) {
-        for &slot in self.in_account(account_id) {
-            self.resync(conns, accounts, subs, rng, slot);
-        }
+    /// Sends those subjects to a new connection.
+    pub(super) fn add_implicit(&mut self, conns: &mut Connections, accounts: &Accounts, account_id: u32, slot: u32) {
+        let first = (self.in_account(account_id) == [slot]).then(|| self.list_implicit(conns, accounts, account_id));
+        let Some(state) = self.by_account.get_mut(account_id as usize) else { return };
+        first.into_iter().for_each(|subjects| state.implicit = subjects);
+        state.implicit.iter().for_each(|subject| count_and_send(conns, slot, subject, 1));
     }
 
-    pub(crate) fn resync_all(&self, conns: &mut Connections, accounts: &Accounts, subs: &Subscriptions, rng: &mut Rng) {
-        if !self.is_empty() {
-            for account_id in 0..accounts.len() as u32 {
-                self.resync_account(conns, accounts, subs, rng, account_id);
-            }
-        }
-    }
-
-    fn build_interest(
-        &self,
-        conns: &Connections,
-        accounts: &Accounts,
-        subs: &Subscriptions,
-        rng: &mut Rng,
-        slot: u32,
-    ) -> BytesMap<u32> {
-        let mut table = BytesMap::with_hasher(seeded_state(rng.next_u64()));
-        let Some(conn) = conns.get(slot).filter(|conn| conn.leaf.is_some()) else { return table };
-        let account_id = conn.admission.account;
-        let Some(account) = accounts.get(account_id) else { return table };
-        let Some(state) = self.by_account.get(account_id as usize) else { return table };
-        let mut add = |subject: &[u8], queue: Option<&[u8]>, count: u32| {
-            let known: &mut u32 = table.entry(interest_key(subject, queue).into()).or_default();
-            *known = known.saturating_add(count);
-        };
-        for (_, sub) in
-            subs.iter().filter(|(_, sub)| !sub.draining && !sub.queue.as_deref().is_some_and(is_router_queue))
-        {
-            let Some(owner) = InterestOwner::of(conns, sub) else { continue };
-            let count = sub.weight.max(1);
-            if sub.account == account_id {
-                if should_advertise(conn, slot, owner, account.system, &sub.subject) {
-                    add(&sub.subject, sub.queue.as_deref(), count);
-                }
-            } else if propagates_to_exporters(owner.kind) {
-                for (exporter, remote) in accounts.exporter_subjects(sub.account, &sub.subject) {
-                    if exporter == account_id
-                        && should_advertise(conn, slot, owner.in_exporter(), account.system, &remote)
-                    {
-                        add(&remote, sub.queue.as_deref(), count);
-                    }
-                }
-            }
-        }
-        let mut implicit: Vec<Vec<u8>> = vec![state.loop_subject.to_vec()];
-        implicit.extend(account.mappings.iter().flat_map(|mappings| mappings.sources()).map(<[u8]>::to_vec));
+    fn list_implicit(&self, conns: &Connections, accounts: &Accounts, account_id: u32) -> BTreeSet<Box<[u8]>> {
+        let found = accounts.get(account_id).zip(self.by_account.get(account_id as usize));
+        let Some((account, state)) = found else { return BTreeSet::new() };
+        let mut implicit = BTreeSet::from([state.loop_subject.clone()]);
+        implicit.extend(account.mappings.iter().flat_map(|mappings| mappings.sources()).map(Box::from));
         if let Some(imported) = &account.imported {
-            implicit.extend(imported.imports.services.iter().map(|service| service.local.to_vec()));
+            implicit.extend(imported.imports.services.iter().map(|service| service.local.clone()));
         }
-        implicit.extend(state.service_reply_prefix.iter().map(|prefix| [prefix, &b">"[..]].concat()));
-        if conns.settings().gateways {
-            implicit.push([GATEWAY_REPLY_PREFIX, &b">"[..]].concat());
-        }
-        for subject in implicit {
-            if permits_interest(conn, &subject) {
-                add(&subject, None, 1);
-            }
-        }
-        table
+        let gateway_prefix = conns.settings().gateways.then_some(GATEWAY_REPLY_PREFIX);
+        let prefixes = state.service_reply_prefix.as_deref().into_iter().chain(gateway_prefix);
+        implicit.extend(prefixes.map(|prefix| [prefix, b">"].concat().into()));
+        implicit
     }
+}
+
+/// Changes a connection's count of a key. Returns the new count if the peer must learn of it.
+fn count(conn: &mut Conn, key: &[u8], delta: i64) -> Option<u32> {
+    let (before, count) = adjust_count(&mut conn.leaf.as_mut()?.advertised, key, delta);
+    let is_news = count != before && (count == 0 || before == 0 || split_interest(key).1.is_some());
+    let hub_permissions = conn.admission.permissions.as_deref().filter(|_| conn.kind == ConnKind::LeafHub);
+    (is_news && permits_interest(hub_permissions, key)).then_some(count)
+}
+
+fn count_and_send(conns: &mut Connections, slot: u32, key: &[u8], delta: i64) {
+    if let Some(count) = conns.get_mut(slot).and_then(|conn| count(conn, key, delta)) {
+        let mut line = Vec::new();
+        push_line(&mut line, key, count);
+        conns.send_interest(slot, &line);
+    }
+}
+
+fn push_line(out: &mut Vec<u8>, key: &[u8], count: u32) {
+    push_interest(out, b"LS", [], split_interest(key), count);
 }
 
 /// Returns true if the interest of `owner` is advertised to this leafnode connection.
@@ -177,18 +192,15 @@ fn should_advertise(conn: &Conn, slot: u32, owner: InterestOwner, system: bool, 
     };
     let same_cluster = owner.cluster != 0 && owner.cluster == conn.cluster();
     let isolated = conn.admission.leaf.isolated && owner.kind.is_leaf();
-    relevant
-        && !same_cluster
-        && !isolated
-        && !SubjectScope::classify(system, subject).is_internal()
-        && permits_interest(conn, subject)
+    relevant && !same_cluster && !isolated && !SubjectScope::classify(system, subject).is_internal()
 }
 
-/// Returns true if permissions allow advertising `subject`. A hub receives interest only in subjects that it may
-/// publish to.
-fn permits_interest(conn: &Conn, subject: &[u8]) -> bool {
-    conn.kind == ConnKind::LeafSpoke
-        || subject.starts_with(LOOP_PREFIX)
-        || subject.starts_with(GATEWAY_REPLY_PREFIX)
-        || conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_advertise(subject))
+/// A hub receives interest only in subjects that it may publish to.
+fn permits_interest(hub_permissions: Option<&Permissions>, key: &[u8]) -> bool {
+    hub_permissions.is_none_or(|permissions| {
+        let (subject, _) = split_interest(key);
+        subject.starts_with(LOOP_PREFIX)
+            || subject.starts_with(GATEWAY_REPLY_PREFIX)
+            || permissions.leafnode_can_advertise(subject)
+    })
 }

@@ -2,11 +2,12 @@
 
 mod interest;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use crate::accounts::Accounts;
-use crate::collections::hash::{seeded_state, BytesMap, Rng};
-use crate::connections::{Connections, LeafnodeState, Subscriptions};
+use crate::cluster::interest::InterestCounts;
+use crate::collections::hash::{seeded_state, Rng};
+use crate::connections::{Connections, LeafnodeState};
 use crate::imports::push_base62;
 use crate::protocol::ConnKind;
 
@@ -27,6 +28,8 @@ struct AccountLeafnodes {
     loop_subject: Box<[u8]>,
     /// Prefix of the `_R_.` reply subjects in this account, set when the first one is allocated.
     service_reply_prefix: Option<Box<[u8]>>,
+    /// The subjects that the connections in `slots` get without a subscription.
+    implicit: BTreeSet<Box<[u8]>>,
 }
 
 /// The established leafnode connections and the names of their clusters.
@@ -75,15 +78,8 @@ impl Leafnodes {
         self.cluster_names.get((cluster_id as usize).checked_sub(1)?).map(|name| &**name)
     }
 
-    /// Registers an authenticated leafnode connection and sends it the account's interest.
-    pub(crate) fn attach(
-        &mut self,
-        conns: &mut Connections,
-        accounts: &Accounts,
-        subs: &Subscriptions,
-        rng: &mut Rng,
-        slot: u32,
-    ) {
+    /// Registers an authenticated leafnode connection. `advertise` then sends it the account's subscriptions.
+    pub(crate) fn attach(&mut self, conns: &mut Connections, accounts: &Accounts, rng: &mut Rng, slot: u32) {
         self.detach(conns, slot);
         let Some(conn) = conns.get(slot) else { return };
         let (account_id, cluster) = (conn.admission.account, conn.admission.leaf.cluster.clone());
@@ -101,13 +97,13 @@ impl Leafnodes {
         }
         self.count += 1;
         let Some(conn) = conns.get_mut(slot) else { return };
-        conn.leaf =
-            Some(Box::new(LeafnodeState { cluster, site, advertised: BytesMap::with_hasher(seeded_state(seed)) }));
+        let advertised = InterestCounts::with_hasher(seeded_state(seed));
+        conn.leaf = Some(Box::new(LeafnodeState { cluster, site, advertised, counted_below: 0 }));
         let info = std::mem::take(&mut conn.admission.first_pong_info);
         if !info.is_empty() {
             conns.send(slot, &info);
         }
-        self.resync(conns, accounts, subs, rng, slot);
+        self.add_implicit(conns, accounts, account_id, slot);
     }
 
     /// Stops sending interest updates to a leafnode connection.

@@ -169,11 +169,22 @@ impl Engine {
         routes.chain(gateways).copied().filter(|&slot| self.has_followed_claims(slot)).collect()
     }
 
+    /// Returns a connection's subscriptions that are claims.
+    pub(super) fn claims_of(&self, slot: u32) -> Vec<u32> {
+        if !self.conns.get(slot).is_some_and(Conn::follows_claims) {
+            return Vec::new();
+        }
+        let is_own = |sub: &u32| self.subs.get(*sub).is_some_and(|sub| sub.conn == slot);
+        let mut claims: Vec<u32> = self.claims.table.subs().filter(is_own).collect();
+        claims.sort_unstable();
+        claims
+    }
+
     /// Suspends the claims of a connection that is closing or being replaced.
     pub(super) fn suspend_claims_of(&mut self, slot: u32) {
         let Some(conn) = self.conns.get(slot).filter(|conn| conn.follows_claims()) else { return };
         let (kind, mut by_group) = (conn.kind, BTreeMap::<GroupKey, Vec<u32>>::new());
-        for &sub in conn.subs.values() {
+        for sub in self.claims_of(slot) {
             let claim = self.subs.get(sub).and_then(|sub| Claim::parse(sub.queue.as_deref()?));
             if let Some(claim) = claim.filter(|claim| claim.is_replicated) {
                 by_group.entry(claim.group).or_default().push(sub);

@@ -4,8 +4,9 @@
 //! list's last entry and returns it so that the caller can update its position.
 
 use super::trie::WildcardTrie;
-use crate::collections::hash::{seeded_state, BytesMap};
-use crate::collections::slab::Slab;
+use crate::collections::hash::seeded_state;
+use crate::collections::paged_slab::PagedSlab;
+use crate::collections::split_map::SplitMap;
 use crate::invariants::{require, Checked};
 use crate::subjects::subject;
 
@@ -19,9 +20,9 @@ pub struct Position {
 /// Subscriptions by subject.
 #[derive(Debug)]
 pub struct Sublist {
-    literals: BytesMap<u32>,
+    literals: SplitMap<Box<[u8]>, u32>,
     /// The subscriptions of each subject.
-    lists: Slab<Vec<u32>>,
+    lists: PagedSlab<Vec<u32>>,
     wildcards: WildcardTrie,
     count: usize,
     inserts: u64,
@@ -31,8 +32,8 @@ impl Sublist {
     /// Creates an empty sublist.
     pub fn new(seed: u64) -> Self {
         let hash = seeded_state(seed);
-        let literals = BytesMap::with_hasher(hash.clone());
-        Self { literals, lists: Slab::default(), wildcards: WildcardTrie::new(hash), count: 0, inserts: 0 }
+        let literals = SplitMap::with_hasher(hash.clone());
+        Self { literals, lists: PagedSlab::default(), wildcards: WildcardTrie::new(hash), count: 0, inserts: 0 }
     }
 
     /// Returns the number of subscriptions.

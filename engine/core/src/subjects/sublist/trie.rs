@@ -3,8 +3,9 @@
 //! A filter uses memory proportional to its length regardless of its token count, and a lookup visits at most twice as
 //! many nodes as there are filters.
 
-use crate::collections::hash::{BytesMap, SeededState};
-use crate::collections::slab::Slab;
+use crate::collections::hash::SeededState;
+use crate::collections::paged_slab::PagedSlab;
+use crate::collections::split_map::SplitMap;
 use crate::invariants::require;
 use crate::subjects::subject;
 
@@ -13,7 +14,7 @@ struct Node {
     /// Tokens on the edge from the parent.
     label: Box<[u8]>,
     /// Children whose label starts with a literal token, keyed by that token.
-    children: Option<Box<BytesMap<u32>>>,
+    children: Option<Box<SplitMap<Box<[u8]>, u32>>>,
     /// The child whose label starts with `*`.
     star_child: Option<u32>,
     /// List ID of the filter that ends at this node.
@@ -34,7 +35,7 @@ impl Node {
         if token == b"*" {
             self.star_child = Some(child);
         } else {
-            let children = self.children.get_or_insert_with(|| Box::new(BytesMap::with_hasher(hash.clone())));
+            let children = self.children.get_or_insert_with(|| Box::new(SplitMap::with_hasher(hash.clone())));
             children.insert(token.into(), child);
         }
     }
@@ -79,7 +80,7 @@ impl Node {
 /// Maps wildcard filters to list IDs.
 #[derive(Debug)]
 pub struct WildcardTrie {
-    nodes: Slab<Node>,
+    nodes: PagedSlab<Node>,
     root: u32,
     hash: SeededState,
 }
@@ -137,7 +138,7 @@ fn split_token(subject: &[u8]) -> (&[u8], Option<&[u8]>) {
 impl WildcardTrie {
     /// Creates an empty trie.
     pub fn new(hash: SeededState) -> Self {
-        let mut nodes = Slab::default();
+        let mut nodes = PagedSlab::default();
         let root = nodes.insert(Node::default());
         Self { nodes, root, hash }
     }

@@ -1,0 +1,184 @@
+//! Sends, removes and recounts large amounts of interest in steps, so that other connections stay served.
+//!
+//! A job begins at once, and most end there. One that exhausts the budget of the event loop's iteration continues in
+//! `tick`. Each kind stays correct in its own way while other changes happen between its steps:
+//!
+//! - A new route, gateway or leafnode gets the current state of each subject, and also every change. Its input waits
+//!   until it has got everything. Its own interest is therefore unknown until then, so no message goes to it before the
+//!   interest in the message's reply.
+//! - The subscriptions of a connection that has ended stop matching at once. They count as interest, and keep the
+//!   connection's slot, until they are removed.
+//! - A subscription counts as interest under its account's former imports until the recount reaches it.
+
+use std::collections::VecDeque;
+
+use crate::cluster::{GatewayCursor, RouteCursor};
+use crate::collections::budget::Budget;
+use crate::engine::Engine;
+use crate::protocol::ConnKind;
+
+/// The budget of the new jobs of one iteration, and again of the unfinished ones.
+const STEP_ITEMS: usize = 2048;
+/// A connection with so few subscriptions loses them at once, even when the budget is used up.
+const FEW_SUBS: usize = 32;
+
+#[derive(Debug)]
+pub(super) enum Job {
+    AdvertiseToRoute { slot: u32, cursor: RouteCursor },
+    AdvertiseToGateway { slot: u32, cursor: GatewayCursor },
+    AdvertiseToLeafnode { slot: u32 },
+    Release { slot: u32 },
+    RecountImports,
+}
+
+impl Job {
+    fn advertised_slot(&self) -> Option<u32> {
+        match *self {
+            Self::AdvertiseToRoute { slot, .. }
+            | Self::AdvertiseToGateway { slot, .. }
+            | Self::AdvertiseToLeafnode { slot } => Some(slot),
+            Self::Release { .. } | Self::RecountImports => None,
+        }
+    }
+}
+
+/// The unfinished jobs. One is finished before the next continues, and hundreds of leafnodes do not delay a route.
+#[derive(Debug)]
+pub(super) struct InterestJobs {
+    cluster: VecDeque<Job>,
+    local: VecDeque<Job>,
+    leafnodes: VecDeque<Job>,
+    /// The work that new jobs have done since the last `tick`.
+    spent: usize,
+    step_items: usize,
+}
+
+impl Default for InterestJobs {
+    fn default() -> Self {
+        let [cluster, local, leafnodes] = Default::default();
+        Self { cluster, local, leafnodes, spent: 0, step_items: STEP_ITEMS }
+    }
+}
+
+impl InterestJobs {
+    pub(super) fn next_due_ns(&self) -> Option<u64> {
+        (!(self.cluster.is_empty() && self.local.is_empty() && self.leafnodes.is_empty())).then_some(0)
+    }
+
+    fn queue_for(&mut self, job: &Job) -> &mut VecDeque<Job> {
+        match job {
+            Job::AdvertiseToRoute { .. } | Job::AdvertiseToGateway { .. } => &mut self.cluster,
+            Job::Release { .. } | Job::RecountImports => &mut self.local,
+            Job::AdvertiseToLeafnode { .. } => &mut self.leafnodes,
+        }
+    }
+
+    fn pop(&mut self) -> Option<Job> {
+        self.cluster.pop_front().or_else(|| self.local.pop_front()).or_else(|| self.leafnodes.pop_front())
+    }
+}
+
+impl Engine {
+    /// Changes the size of the steps, so that a simulation with few subscriptions interrupts every job.
+    pub fn set_interest_step(&mut self, items: usize) {
+        self.interest_jobs.step_items = items.max(1);
+    }
+
+    fn unspent_budget(&self) -> usize {
+        self.interest_jobs.step_items.saturating_sub(self.interest_jobs.spent)
+    }
+
+    /// Runs a job as far as the budget allows, and queues the rest.
+    pub(super) fn start_interest_job(&mut self, mut job: Job) {
+        if let Some(conn) = job.advertised_slot().and_then(|slot| self.conns.get_mut(slot)) {
+            conn.is_advertising = true;
+        }
+        let mut budget = Budget::new(self.unspent_budget());
+        if !self.advance_interest_job(&mut job, &mut budget) {
+            self.interest_jobs.queue_for(&job).push_back(job);
+        }
+        self.interest_jobs.spent += budget.spent();
+    }
+
+    pub(super) fn tick_interest_jobs(&mut self) {
+        self.interest_jobs.spent = 0;
+        if self.interest_jobs.next_due_ns().is_none() {
+            return;
+        }
+        let mut budget = Budget::new(self.interest_jobs.step_items);
+        while let Some(mut job) = self.interest_jobs.pop() {
+            if !self.advance_interest_job(&mut job, &mut budget) {
+                self.interest_jobs.queue_for(&job).push_front(job);
+                break;
+            }
+            self.resumed.extend(job.advertised_slot().and_then(|slot| Some(self.conns.get(slot)?.admission.cid)));
+        }
+        self.run_deferred();
+    }
+
+    /// Returns whether the job is finished.
+    fn advance_interest_job(&mut self, job: &mut Job, budget: &mut Budget) -> bool {
+        let Self { conns, accounts, leafnodes, .. } = self;
+        let is_finished = match job {
+            Job::AdvertiseToRoute { slot, cursor } => {
+                self.routes.advertise(conns, accounts, leafnodes, *slot, cursor, budget)
+            }
+            Job::AdvertiseToGateway { slot, cursor } => self.gateways.advertise(conns, accounts, *slot, cursor, budget),
+            Job::AdvertiseToLeafnode { slot } => leafnodes.advertise(conns, accounts, &self.subs, *slot, budget),
+            Job::Release { slot } => self.release_part(*slot, budget),
+            Job::RecountImports => self.recount_imported_interest(budget),
+        };
+        if let Some(conn) = job.advertised_slot().filter(|_| is_finished).and_then(|slot| self.conns.get_mut(slot)) {
+            conn.is_advertising = false;
+        }
+        is_finished
+    }
+
+    /// Stops sending all interest to a connection that closes or begins anew.
+    pub(super) fn cancel_advertising(&mut self, slot: u32) {
+        if self.conns.get_mut(slot).is_some_and(|conn| std::mem::take(&mut conn.is_advertising)) {
+            let InterestJobs { cluster, leafnodes, .. } = &mut self.interest_jobs;
+            [cluster, leafnodes].into_iter().for_each(|jobs| jobs.retain(|job| job.advertised_slot() != Some(slot)));
+        }
+    }
+
+    /// Ends the subscriptions of a connection that makes no further ones.
+    pub(super) fn end_subs(&mut self, slot: u32) {
+        let Some(conn) = self.conns.get(slot).filter(|conn| !conn.is_releasing) else { return };
+        let (kind, account) = (conn.kind, conn.admission.account);
+        let work = conn.subs.len() + conn.leaf.as_ref().map_or(0, |leaf| leaf.advertised.len());
+        if work <= FEW_SUBS.min(self.interest_jobs.step_items).max(self.unspent_budget()) {
+            self.interest_jobs.spent += work;
+            return self.drop_subs(slot);
+        }
+        // Requests follow a claim without matching it.
+        self.claims_of(slot).into_iter().for_each(|claim| self.remove_sub(claim));
+        self.subs.set_ended(slot, true);
+        match kind == ConnKind::Client || kind.is_leaf() {
+            true => self.accounts.invalidate_matches(account, b">"),
+            false => self.accounts.invalidate_all_matches(),
+        }
+        self.conns.get_mut(slot).into_iter().for_each(|conn| conn.is_releasing = true);
+        self.interest_jobs.local.push_back(Job::Release { slot });
+    }
+
+    fn release_part(&mut self, slot: u32, budget: &mut Budget) -> bool {
+        while let Some(conn) = self.conns.get_mut(slot) {
+            if budget.is_exhausted() {
+                return false;
+            }
+            if !conn.subs.is_empty() {
+                let part = conn.subs.take_part();
+                budget.spend(part.len());
+                part.for_each(|(_, sub_id)| self.remove_sub(sub_id));
+            } else if let Some(leaf) = conn.leaf.as_mut().filter(|leaf| !leaf.advertised.is_empty()) {
+                budget.spend(leaf.advertised.take_part().len());
+            } else {
+                break;
+            }
+        }
+        self.subs.set_ended(slot, false);
+        self.conns.on_released(slot);
+        true
+    }
+}
