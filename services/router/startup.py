@@ -83,7 +83,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         engine.install_account(numbers.number(name), config.mappings.get(name))
     if may_have_peers(plan.options):
         # Lazy import: not needed on a standalone server.
-        from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
+        from services.shared.cluster.routes.account_slots import build_pool_config, register_accounts
 
         accounts, system = config.directory.accounts, config.directory.system_account
         register_accounts(

@@ -115,7 +115,8 @@ class ClusterService:
 
     def start_routes(self, nursery: trio.Nursery, layers: LinkTls) -> RouteService:
         """Start accepting and dialing routes."""
-        from services.shared.cluster.routes.engine_transport import EngineRouteTransport, build_pool_config
+        from services.shared.cluster.routes.account_slots import build_pool_config
+        from services.shared.cluster.routes.engine_transport import EngineRouteTransport
         from services.shared.cluster.routes.mesh import Mesh
         from services.shared.cluster.routes.service import RouteService
 
@@ -154,7 +155,7 @@ class ClusterService:
             self._gateways.tls = layers.gateways
         if not may_have_peers(options):
             return
-        from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
+        from services.shared.cluster.routes.account_slots import build_pool_config, register_accounts
 
         cluster, routes, transport = enabled_cluster(options), self._routes, self._route_transport
         pools = build_pool_config(cluster, directory.accounts, directory.system_account)
@@ -187,7 +188,7 @@ class ClusterService:
             self._register([name])
 
     def _register(self, names: Iterable[str]) -> None:
-        from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
+        from services.shared.cluster.routes.account_slots import build_pool_config, register_accounts
 
         accounts, system = self._config.directory.accounts, self._config.directory.system_account
         if self._routes is None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -11,12 +11,13 @@ from msgspec.structs import asdict, replace
 from services.router.monitoring.pages.accstatz import Volume
 from services.router.monitoring.pages.connz import Clock, ConnectionInfo
 from services.router.monitoring.pages.subsz import SubscriptionDetail, render_subscriptions
-from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
 from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import ConnectionView, InterestMode, SubscriptionView
 from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
+if TYPE_CHECKING:
+    from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
 INTEREST_ONLY_THRESHOLD: Final = 1000
 """Number of no-interest subjects after which an account switches to interest-only mode."""
 

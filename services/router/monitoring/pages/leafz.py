@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from services.router.leafnodes.registry import LeafPeer
 from services.router.monitoring.pages.connz import RateLimitInfo, describe_rate_limit
 from services.shared.engine.views import ConnectionView
 from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.registry import LeafPeer
 
 
 class LeafzOptions(RequestOptions, frozen=True, kw_only=True):

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
 from services.router.auth.directory import AUTH_TIMEOUT_NS
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.advertised import configured_cluster
-from services.shared.cluster.gateways.remote_clusters import RemoteClusters
 from services.shared.config.options.cluster import RemoteGatewayOptions
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.node import Options
@@ -26,6 +25,8 @@ from services.shared.process.role_plan import (
 )
 from services.shared.wire.times import SECOND_NS, json_seconds, rfc3339
 
+if TYPE_CHECKING:
+    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
 TLS_TIMEOUT_NS: Final = 2 * SECOND_NS
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -10,7 +10,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.compression import is_s2_mode
 from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
 from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import PoolConfig, RouteKey
+from services.shared.cluster.routes.pool import RouteKey
 from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
 from services.shared.config.options.node import Options
 from services.shared.config.urls import parse_route_url
@@ -28,34 +28,6 @@ ROUTE_PAYLOAD_BYTES: Final = 64 << 20
 
 ROUTE_INTEREST_MAX: Final = 10_000_000
 """Maximum subscriptions per route. Bounds memory and is far above normal use."""
-
-
-def build_pool_config(
-    cluster: ClusterOptions | None, accounts: Collection[str], system_account: str | None
-) -> PoolConfig:
-    """Build the pool configuration. With pooling, the system account always has a dedicated route.
-
-    Without a cluster there are only leafnode connections, which are not pooled.
-    """
-    if cluster is None or cluster.pool_size < 0:
-        return PoolConfig(accounts=frozenset(accounts))
-    system = (system_account,) if system_account is not None else ()
-    pinned = dict.fromkeys(name for name in (*cluster.accounts, *system) if name in accounts)
-    return PoolConfig(size=cluster.pool_size, pinned=pinned.keys(), accounts=frozenset(accounts))
-
-
-def register_accounts(
-    engine: ForwardingEngine,
-    pool_config: PoolConfig,
-    accounts: Iterable[str],
-    system_account: str | None,
-    numbers: AccountNumbers,
-) -> None:
-    """Register account names and pool slots with the engine."""
-    for name in accounts:
-        engine.register_account(
-            numbers.number(name), name, system=name == system_account, slot=pool_config.slot_of(name)
-        )
 
 
 def build_route_tls(cluster: ClusterOptions, checks: ChecksFor = no_checks) -> LinkTls:
