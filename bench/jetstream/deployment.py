@@ -8,16 +8,15 @@ import json
 import os
 import tempfile
 import time
-import urllib.request
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from bench.comparison.rounds import RoundFailedError, run_generator, wait_quiet
-from bench.comparison.topologies import HOST, Node, build_cluster
+from bench.comparison.topologies import Node, build_cluster
 from bench.kit import process_table
 from bench.kit.api_client import ApiClient, ApiError
-from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, free_port
+from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, fetch_page, free_port
 
 # Everything that a slow, overloaded or broken server can cause.
 FAILURES = (RoundFailedError, ServerFailedError, ApiError, OSError)
@@ -112,9 +111,7 @@ class Deployment:
 
     def fetch(self, number: int, path: str, timeout_s: float) -> bytes:
         """Return a monitoring page of a monitored server. Raise OSError unless its status is ok."""
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"http://{HOST}:{self._http_ports[number]}{path}", timeout=timeout_s) as response:
-            return bytes(response.read())
+        return fetch_page(self._http_ports[number], path, timeout_s)
 
     def wait_healthy(self, number: int, seconds_max: float) -> None:
         """Wait until `/healthz` of a monitored server is ok."""

@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 import time
+import urllib.request
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -85,6 +86,7 @@ class Server:
         self._launch = launch
         self._name = f"{launch.label}-{node.number}" if node else launch.label
         self._log = launch.directory / f"{self._name}.log"
+        self.config_file = launch.directory / f"{self._name}.conf"
         self._relay: DelayRelay | None = None
         extra_flags = (
             *self._flags(transport),
@@ -204,9 +206,8 @@ class Server:
             text += f'mqtt {{ host: "{HOST}", port: {self.load_port} }}\n'
         if not text:
             return ()
-        config = self._launch.directory / f"{self._name}.conf"
-        config.write_text(text)
-        return ("-c", str(config))
+        self.config_file.write_text(text)
+        return ("-c", str(self.config_file))
 
     def _wait_info(self, port: int, begin: float) -> float:
         while True:
@@ -265,6 +266,13 @@ class ServerGroup:
     def failure(self, text: str) -> ServerFailedError:
         """Build an error that includes the tail of every server's log."""
         return ServerFailedError("; ".join(str(server.failure(text)) for server in self._servers))
+
+
+def fetch_page(port: int, path: str, timeout_s: float) -> bytes:
+    """Return a monitoring page. Raise OSError unless its status is ok."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://{HOST}:{port}{path}", timeout=timeout_s) as response:
+        return bytes(response.read())
 
 
 def free_port() -> int:

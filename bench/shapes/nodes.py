@@ -7,13 +7,15 @@ import os
 import shutil
 import urllib.error
 import urllib.parse
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from typing import Literal, TypeAlias
 
 import msgspec
 
 from bench.jetstream.deployment import Deployment
+from bench.kit.long_steps import LongSteps, configure_stall_detector
+from bench.kit.probe import Series
 from bench.kit.servers import LaunchSpec, Server
 from bench.shapes import probe
 from bench.shapes.answers import WrongAnswerError
@@ -30,8 +32,6 @@ _CONFIG = f"""accounts {{
 system_account: {_SYSTEM_ACCOUNT}
 no_auth_user: {USER}
 """
-_STALL_DETECTOR = "fleet { long_step: 30ms }\n"
-_LONG_STEP = "Long step: "
 _OTHER_STREAMS = ("P0", "P1", "P2", "P3")
 _META_GROUP = "_meta_"
 
@@ -58,8 +58,8 @@ class Nodes:
         self.replicas = replicas
         self.timeout_s = timeout_s
         self._groups: list[RaftGroup] = []
-        self._seen_lines: set[str] = set()
-        config = _CONFIG + (_STALL_DETECTOR if launch.label == "ours" else "")
+        self._long_steps = LongSteps()
+        config = _CONFIG + configure_stall_detector(launch)
         with contextlib.ExitStack() as stack:
             self.deployment = stack.enter_context(Deployment(launch, replicas=replicas, config=config, monitored=True))
             self._create_other_streams()
@@ -80,16 +80,27 @@ class Nodes:
         """Return the member of the cluster that has this name."""
         return self.deployment.server(int(name.removeprefix("n")))
 
-    def probe_targets(self) -> list[probe.Target]:
+    def list_probe_series(self) -> list[Series]:
         """Return the other account's requests."""
-        return probe.list_targets([server.load_port for server in self.deployment.servers], _OTHER_STREAMS)
+        return probe.list_series([server.load_port for server in self.deployment.servers], _OTHER_STREAMS)
+
+    def processes(self) -> tuple[int, ...]:
+        """Return the PIDs of all servers' processes."""
+        return self.deployment.processes()
+
+    def is_whole(self) -> bool:
+        """Return whether all servers are running."""
+        return all(server.alive() for server in self.deployment.servers)
+
+    def watch_elections(self) -> Callable[[], Collection[GroupKind]]:
+        """Return a function that names the kinds of group that have had an election since this call."""
+        groups = self.list_groups() if self.is_whole() else []
+        terms = self.read_terms(groups)
+        return lambda: {group.kind for group, term in self.read_terms(groups).items() if term > terms[group]}
 
     def take_long_steps(self) -> tuple[str, ...]:
         """Return what natsfleet's stall detector has logged since the previous call."""
-        lines = (line for server in self.deployment.servers for line in server.read_log() if _LONG_STEP in line)
-        new = [line for line in lines if line not in self._seen_lines]
-        self._seen_lines.update(new)
-        return tuple(line.partition(_LONG_STEP)[2] for line in new)
+        return self._long_steps.take(self.deployment.servers)
 
     def save(self) -> None:
         """Stop the servers, copy their stores, and start them again."""

@@ -7,19 +7,17 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from bench.jetstream.deployment import FAILURES
+from bench.kit.cells import FILL, Cell, Figures, describe_failure
+from bench.kit.meter import Meter
+from bench.kit.probe import Probe
 from bench.kit.servers import LaunchSpec
 from bench.shapes.answers import WrongAnswerError
-from bench.shapes.meter import Meter
 from bench.shapes.nodes import Nodes
 from bench.shapes.operations.operation import Effect, Operation, Trial
-from bench.shapes.probe import Probe
-from bench.shapes.results import Cell, Figures
 from bench.shapes.shapes import SHAPES
 from bench.shapes.stream import StreamClient
 
-FILL = "fill"
 _FAILURES = (*FAILURES, WrongAnswerError)
-_PROBLEM_CHARACTERS_MAX = 400
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,11 +56,13 @@ def measure(launch: LaunchSpec, plan: Plan) -> Iterator[Cell]:
         run = None
         try:
             nodes = stack.enter_context(Nodes(launch, replicas=plan.replicas, timeout_s=plan.timeout_s))
-            probe = stack.enter_context(Probe(nodes.probe_targets(), nodes.deployment.directory / "probe"))
+            probe = stack.enter_context(
+                Probe(nodes.list_probe_series(), scratch_file=nodes.deployment.directory / "probe")
+            )
             run = _Run(plan, nodes, Meter(nodes, probe, idle_s=plan.idle_s, settle_s=plan.settle_s))
             problem = _attempt(run.fill)
         except _FAILURES as failure:
-            problem = _describe(failure)
+            problem = describe_failure(failure)
         yield cell(FILL, run.take_figures() if run else None, problem)
         for operation in operations:
             if run is None or problem:
@@ -120,10 +120,5 @@ def _attempt(step: Callable[[], None]) -> str:
     try:
         step()
     except _FAILURES as failure:
-        return _describe(failure)
+        return describe_failure(failure)
     return ""
-
-
-def _describe(failure: Exception) -> str:
-    kind = "timeout" if isinstance(failure, TimeoutError) else "error"
-    return f"{kind}: {' '.join(str(failure).split())}"[:_PROBLEM_CHARACTERS_MAX]

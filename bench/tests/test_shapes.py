@@ -5,12 +5,13 @@ import itertools
 import msgspec
 import pytest
 
+from bench.kit.cell_report import format_line, format_summary
+from bench.kit.cells import Cell, Figures
 from bench.kit.markdown import split_row
 from bench.shapes.answers import WrongAnswerError
 from bench.shapes.catalogue import OPERATIONS, UNAFFECTED_ENDPOINTS
 from bench.shapes.connection import Message
-from bench.shapes.report import format_line, format_summary
-from bench.shapes.results import RESTART, Cell, Figures, find_misses
+from bench.shapes.results import COLUMNS, RESTART, find_misses
 from bench.shapes.shapes import FILTER_KINDS, GROUP_SIZE, SHAPES, FilterKind, Shape, format_subject
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
 
@@ -106,9 +107,9 @@ def test_a_failed_cell_of_nats_server_is_no_baseline() -> None:
 def test_report_shows_growth_misses_and_failures() -> None:
     ours = msgspec.structs.replace(build_cell(), misses=("wait",))
     theirs = build_cell("theirs", problem="timeout: timed out")
-    table, count = format_summary([build_cell(scale=0.1, cpu_s=0.25), ours, theirs]).split("\n\n")
+    table, count = format_summary([build_cell(scale=0.1, cpu_s=0.25), ours, theirs], COLUMNS).split("\n\n")
     row = split_row(table.splitlines()[2])
     assert (row[1], row[2], row[-1]) == ("1,000 / failed", "4.0x / -", "wait at 1")
     assert count == "1 of natsfleet's 2 cells miss a line. 1 cells failed in all."
-    assert format_line(ours).endswith("MISSES wait")
-    assert format_line(theirs).endswith("timeout: timed out")
+    assert format_line(ours, COLUMNS).endswith("MISSES wait")
+    assert format_line(theirs, COLUMNS).endswith("timeout: timed out")

@@ -6,8 +6,8 @@ import enum
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
+from bench.kit.meter import Meter
 from bench.shapes.connection import Connection
-from bench.shapes.meter import Meter
 from bench.shapes.nodes import GroupKind, Nodes
 from bench.shapes.shapes import Shape
 from bench.shapes.stream import StreamClient

@@ -7,11 +7,11 @@ import math
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from typing import Protocol
 
 from bench.kit import process_table
-from bench.shapes.nodes import GroupKind, Nodes
-from bench.shapes.probe import Probe, Waits
-from bench.shapes.results import EXTRA_WAIT_MAX_S, Figures
+from bench.kit.cells import EXTRA_WAIT_MAX_S, Figures
+from bench.kit.probe import Probe, Waits
 
 _REPEAT_SECONDS = 0.2
 _QUIET_INTERVAL_S = 0.05
@@ -27,18 +27,40 @@ class _Usage:
     written_bytes: int
 
 
+class Measured(Protocol):
+    """The servers that a meter measures."""
+
+    timeout_s: float
+
+    def processes(self) -> tuple[int, ...]:
+        """Return the PIDs of all servers' processes."""
+
+    def is_whole(self) -> bool:
+        """Return whether all servers are running."""
+
+    def watch_elections(self) -> Callable[[], Collection[str]]:
+        """Return a function that names the kinds of Raft group that have had an election since this call."""
+
+    def take_long_steps(self) -> tuple[str, ...]:
+        """Return what natsfleet's stall detector has logged since the previous call."""
+
+
 class Meter:
     """Measures the idle servers for `idle_s` when it is created, and deducts their rates from all later figures."""
 
-    def __init__(self, nodes: Nodes, probe: Probe, *, idle_s: float, settle_s: float) -> None:
+    def __init__(
+        self, nodes: Measured, probe: Probe, *, idle_s: float, settle_s: float, logins: Probe | None = None
+    ) -> None:
         self._nodes = nodes
         self._probe = probe
+        self._logins = logins
         self._settle_s = settle_s
         self.figures: Figures | None = None
         """The figures of the latest measurement, even if it failed."""
-        self._pids = nodes.deployment.processes()
+        self._pids = nodes.processes()
+        self._take_login_wait()
         probe.take()
-        self._wait_served()
+        self._wait_served(probe)
         probe.take()
         before = self._read_usage()
         intervals = math.ceil(idle_s / _QUIET_INTERVAL_S)
@@ -49,19 +71,19 @@ class Meter:
         self._idle_cores = (after.cpu_s - before.cpu_s) / (after.at - before.at)
         self._idle_bytes_per_s = (after.written_bytes - before.written_bytes) / (after.at - before.at)
 
-    def measure(self, action: Callable[[int], object], *, times: int, elects: Collection[GroupKind]) -> int:
+    def measure(self, action: Callable[[int], object], *, times: int, elects: Collection[str] = ()) -> int:
         """Call `action` with 0, 1 and so on, up to `times` times or for a short period. Return the number of calls.
 
         The measurement lasts until the servers are quiet again, so it includes deferred work.
         """
         nodes = self._nodes
-        self._pids = nodes.deployment.processes()
-        is_whole = all(server.alive() for server in nodes.deployment.servers)
-        groups = nodes.list_groups() if is_whole else []
-        terms = nodes.read_terms(groups)
+        self._pids = nodes.processes()
+        is_whole = nodes.is_whole()
+        list_elections = nodes.watch_elections()
         if is_whole:
-            self._wait_served()
+            self._wait_served(self._probe)
             self._wait_quiet()
+        self._take_login_wait(until_served=is_whole)
         self._probe.take()
         nodes.take_long_steps()
         before, calls, ended, is_quiet = self._read_usage(), 0, None, False
@@ -71,15 +93,16 @@ class Meter:
                 action(calls - 1)
             ended = time.monotonic()
             if not is_whole:
-                self._pids = nodes.deployment.processes()  # the action has started a node
+                self._pids = nodes.processes()  # the action has started a node
             is_quiet = self._wait_quiet()
         finally:
             after = self._read_usage()
-            waits = self._wait_served() if ended else self._probe.take()
-            elapsed_s, elected = after.at - before.at, set[GroupKind]()
+            waits = self._wait_served(self._probe) if ended else self._probe.take()
+            login_wait_s = self._take_login_wait(until_served=bool(ended))
+            elapsed_s, elected = after.at - before.at, set[str]()
             # After a failure the servers may not respond, and that failure is the one to report.
             with contextlib.nullcontext() if ended else contextlib.suppress(OSError):
-                elected = {g.kind for g, term in nodes.read_terms(groups).items() if term > terms[g]} - {*elects}
+                elected = {*list_elections()} - {*elects}
             written_bytes = after.written_bytes - before.written_bytes - self._idle_bytes_per_s * elapsed_s
             self.figures = Figures(
                 repetitions=calls,
@@ -89,6 +112,7 @@ class Meter:
                 written_bytes=max(written_bytes, 0.0) / calls,
                 memory_bytes=process_table.proportional_bytes(self._pids),
                 wait_s=waits.longest_s,
+                login_wait_s=login_wait_s,
                 fsync_s=waits.fsync_s,
                 idle_wait_s=self._idle_wait_s,
                 elections=tuple(sorted(elected)),
@@ -109,11 +133,16 @@ class Meter:
                 return False
         return True
 
-    def _wait_served(self) -> Waits:
+    def _take_login_wait(self, *, until_served: bool = True) -> float:
+        if self._logins is None:
+            return 0.0
+        return (self._wait_served(self._logins) if until_served else self._logins.take()).longest_s
+
+    def _wait_served(self, probe: Probe) -> Waits:
         """Wait until no long wait of the other account is open, and return the longest waits since the last call."""
         longest_s, fsync_s, end = 0.0, 0.0, time.monotonic() + self._nodes.timeout_s
         while True:
-            waits = self._probe.take()
+            waits = probe.take()
             longest_s, fsync_s = max(longest_s, waits.longest_s), max(fsync_s, waits.fsync_s)
             if waits.open_s < EXTRA_WAIT_MAX_S / 2 or time.monotonic() > end:
                 return Waits(longest_s=longest_s, open_s=waits.open_s, fsync_s=fsync_s)
