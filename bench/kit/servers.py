@@ -177,7 +177,9 @@ class Server:
                     stack.callback(os.close, handles[-1])
                     signal.pidfd_send_signal(handles[-1], signal.SIGKILL)
             for handle in handles:
-                select.select([handle], [], [], STOP_SECONDS_MAX)
+                ended = select.poll()  # Unlike `select`, it accepts descriptors above 1,023.
+                ended.register(handle, select.POLLIN)
+                ended.poll(STOP_SECONDS_MAX * 1000)
         self.stop()
 
     def read_log(self) -> list[str]:
