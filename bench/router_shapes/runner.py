@@ -92,6 +92,9 @@ def _set_up(launch: LaunchSpec, plan: Plan, stack: contextlib.ExitStack) -> Tria
     port = node.server.load_port
     pings = stack.enter_context(Probe([Pings(port, logs_in=False)], pause_s=_PING_PAUSE_S))
     logins = stack.enter_context(Probe([Pings(port, logs_in=True)], pause_s=_LOGIN_PAUSE_S))
+    # A new node loads code for its first request and heartbeat, which the meter would take for its idle load.
+    node.read("/varz")
+    time.sleep(plan.rest_s)
     meter = Meter(node, pings, idle_s=plan.idle_s, settle_s=plan.settle_s, logins=logins)
     crowd = Crowd(node, plan.shape)
     stack.callback(crowd.reset)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
+use natsfleet_core::connections::SubCursor;
 use natsfleet_core::engine::{Engine, LocalServer};
 use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_driver::{EventLoop, Forwarder, Layers, WsSession};
@@ -69,6 +70,23 @@ impl ForwardingEngine {
         let mut results = Vec::new();
         for batch in cids.chunks(BATCH_SIZE).map(<[u64]>::to_vec) {
             results.extend(self.query(py, move |event_loop| read(event_loop, &batch))?);
+        }
+        Ok(results)
+    }
+
+    /// Runs a query for each step of a listing of subscriptions, and joins the results.
+    fn query_subs<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        cids: Vec<u64>,
+        read: impl Fn(&Engine, &mut SubCursor) -> Vec<T> + Clone + Send + 'static,
+    ) -> PyResult<Vec<T>> {
+        let (mut results, mut cursor) = (Vec::new(), SubCursor::new(cids));
+        while !cursor.is_finished() {
+            let read = read.clone();
+            let found;
+            (found, cursor) = self.query(py, move |event_loop| (read(event_loop.engine(), &mut cursor), cursor))?;
+            results.extend(found);
         }
         Ok(results)
     }
@@ -451,14 +469,20 @@ impl ForwardingEngine {
 
     /// Returns the subscription subjects of those connections that have any, ordered by SID.
     fn subjects(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<BTreeMap<u64, Vec<String>>> {
-        let texts = self.query_batches(py, &cids, |event_loop, batch| event_loop.engine().subjects_of(batch))?;
-        let split = |text: &[u8]| String::from_utf8_lossy(text).split(' ').map(Into::into).collect();
-        Ok(cids
-            .into_iter()
-            .zip(texts)
-            .filter(|(_, text)| !text.is_empty())
-            .map(|(cid, text)| (cid, split(&text)))
-            .collect())
+        let mut views = self.query_subs(py, cids, Engine::sub_views)?;
+        Ok(py.detach(|| {
+            views.sort_unstable_by(|a, b| (a.cid, a.sid.len(), &a.sid).cmp(&(b.cid, b.sid.len(), &b.sid)));
+            let mut subjects = BTreeMap::<u64, Vec<String>>::new();
+            for view in views {
+                subjects.entry(view.cid).or_default().push(String::from_utf8_lossy(&view.subject).into_owned());
+            }
+            subjects
+        }))
+    }
+
+    /// Returns those of the connections that have a subscription which overlaps `filter`. An ID may be repeated.
+    fn overlapping_subscribers(&self, py: Python<'_>, cids: Vec<u64>, filter: Vec<u8>) -> PyResult<Vec<u64>> {
+        self.query_subs(py, cids, move |engine, cursor| engine.overlapping_subscribers(cursor, &filter))
     }
 
     /// Returns the last subject of each client that has published on `filter`, and watches for a minute for more.
@@ -472,7 +496,7 @@ impl ForwardingEngine {
 
     /// Returns the subscriptions of the given connections.
     fn subscriptions(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<Out<Vec<SubscriptionView>>> {
-        self.query_batches(py, &cids, |event_loop, batch| event_loop.engine().sub_views(batch)).map(Out)
+        self.query_subs(py, cids, Engine::sub_views).map(Out)
     }
 
     /// Returns a page of the subscriptions in `account`, or in all accounts. `test` must match them.

@@ -293,7 +293,7 @@ impl Server {
             5 if PEERS[index].0 == ConnKind::Route => self.engine.remove_remote_interest(cid, b"A"),
             _ => {
                 self.engine.conn_view(cid);
-                self.engine.sub_views(&[cid]);
+                self.engine.sub_views(&mut natsfleet_core::connections::SubCursor::new(vec![cid]));
                 self.engine.gateway_account_views(cid);
                 self.engine.account_views();
             }

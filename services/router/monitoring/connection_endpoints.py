@@ -168,11 +168,12 @@ class ConnectionEndpoints:
     def _matching_subscribers(self, options: ConnzOptions, rows: Sequence[connz.Row]) -> set[int]:
         """Return the IDs of connections with a subscription that overlaps `filter_subject`."""
         filter_subject = options.filter_subject
-        subscriptions = self._sources.engine.subscriptions([row.view.cid for row in rows if row.closed is None])
-        for row in rows:
-            if row.closed is not None:
-                subscriptions += row.closed.subscriptions
-        return {sub.cid for sub in subscriptions if overlap(sub.subject.decode(errors="replace"), filter_subject)}
+        closed = [sub for row in rows if row.closed is not None for sub in row.closed.subscriptions]
+        cids = {sub.cid for sub in closed if overlap(sub.subject.decode(errors="replace"), filter_subject)}
+        open_cids = [row.view.cid for row in rows if row.closed is None]
+        return cids.union(
+            self._sources.engine.overlapping_subscribers(open_cids, filter_subject.encode(errors="replace"))
+        )
 
     def _connection(self, cid: int) -> ConnectionView | None:
         views = self._sources.engine.connections([cid])

@@ -279,6 +279,8 @@ class ForwardingEngine:
         """Returns true if the connection is gone or its peer has hung up."""
     def subjects(self, cids: Sequence[int]) -> dict[int, list[str]]:
         """Returns the subscription subjects of those connections that have any, ordered by SID."""
+    def overlapping_subscribers(self, cids: Sequence[int], filter: bytes) -> list[int]:
+        """Returns those of the connections that have a subscription which overlaps `filter`. An ID may be repeated."""
     def watch_publishers(self, account: int, filter: str) -> dict[int, str]:
         """Returns the last subject of each client that has published on `filter`, and watches for a minute for more."""
     def subscriptions(self, cids: Sequence[int]) -> list[SubscriptionView]:

@@ -4,7 +4,7 @@
 const SKIPS_PER_ITEM: usize = 32;
 
 /// Counts work in items, such as subscriptions. An item takes about a microsecond.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
     skips: usize,
     skips_max: usize,
@@ -27,11 +27,20 @@ impl Budget {
         self.skips += 1;
     }
 
+    /// Queueing a line for a further leafnode costs about as much as a skip.
+    pub(crate) fn skip_many(&mut self, count: usize) {
+        self.skips += count;
+    }
+
     pub(crate) fn is_exhausted(&self) -> bool {
         self.skips >= self.skips_max
     }
 
-    pub(crate) fn spent(&self) -> usize {
-        self.skips / SKIPS_PER_ITEM
+    /// Spends the work for `items` that each go to `fanout` leafnodes, if the budget or `items_min` allows all of it.
+    pub(crate) fn try_spend(&mut self, items: usize, fanout: usize, items_min: usize) -> bool {
+        let skips = items.saturating_mul(SKIPS_PER_ITEM + fanout);
+        let is_allowed = skips <= self.skips_max.saturating_sub(self.skips).max(items_min * SKIPS_PER_ITEM);
+        self.skips += if is_allowed { skips } else { 0 };
+        is_allowed
     }
 }

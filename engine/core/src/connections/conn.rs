@@ -30,10 +30,6 @@ pub(crate) struct LeafnodeState {
     pub cluster: u32,
     /// Like `cluster`, but a hub without a cluster has an ID of its own.
     pub site: u32,
-    /// Interest counts for the peer, keyed by `subject` or `subject queue`. It gets those that its permissions allow.
-    pub advertised: SplitMap<Box<[u8]>, u32>,
-    /// The subscriptions with this or a higher ID are not in `advertised` yet.
-    pub counted_below: u32,
 }
 
 /// The message trace that the other end of a role link announced last.
@@ -87,6 +83,8 @@ pub struct Conn {
     pub(crate) paused: bool,
     /// This server is still sending its interest. Until it has finished, input is paused and no PING is sent.
     pub(crate) is_advertising: bool,
+    /// Its changes of interest have used up the budget of this step, and its input is paused until the next.
+    pub(crate) awaits_step: bool,
     /// Its subscriptions have ended, and are being removed in steps.
     pub(crate) is_releasing: bool,
     /// The I/O driver has closed the socket, so the slot is freed after that removal.
@@ -217,7 +215,7 @@ impl Conn {
 
     /// Returns true while input processing is paused.
     pub fn paused(&self) -> bool {
-        self.paused || self.is_advertising
+        self.paused || self.is_advertising || self.awaits_step
     }
 
     /// Returns true if a rate limit applies to what the peer publishes.

@@ -1,9 +1,10 @@
 //! Local subscriptions and remote interest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::accounts::{Account, Accounts};
+use crate::collections::budget::Budget;
 use crate::collections::paged_slab::PagedSlab;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
@@ -33,6 +34,27 @@ pub struct Sub {
     pub(crate) queue: Option<Box<[u8]>>,
     /// Shared with the connection's table. For remote interest it is as long as the subject and the queue together.
     pub(crate) sid: Arc<[u8]>,
+}
+
+const LISTED_PER_STEP: usize = 8192;
+
+/// Where a listing of some connections' subscriptions continues. It has each that exists all the time exactly once.
+#[derive(Debug)]
+pub struct SubCursor {
+    cids: VecDeque<u64>,
+    part: usize,
+}
+
+impl SubCursor {
+    /// Starts a listing of the connections with these client IDs, in this order.
+    pub fn new(cids: Vec<u64>) -> Self {
+        Self { cids: cids.into(), part: 0 }
+    }
+
+    /// Returns true once all have been listed.
+    pub fn is_finished(&self) -> bool {
+        self.cids.is_empty()
+    }
 }
 
 /// All subscriptions by ID. Keeps each one in step with its connection's sid table and its account's sublist.
@@ -136,7 +158,7 @@ impl Subscriptions {
         self.exhausted.pop()
     }
 
-    fn sub_view(&self, conns: &Connections, sub: &Sub) -> SubscriptionView {
+    pub(crate) fn sub_view(&self, conns: &Connections, sub: &Sub) -> SubscriptionView {
         SubscriptionView {
             cid: conns.get(sub.conn).map_or(0, |conn| conn.admission.cid),
             account: sub.account,
@@ -154,19 +176,20 @@ impl Subscriptions {
         conn.subs.values().take(limit).filter_map(|&id| self.get(id)).map(|sub| self.sub_view(conns, sub)).collect()
     }
 
-    pub(crate) fn subjects(&self, conns: &Connections, slot: u32) -> Vec<u8> {
-        let Some(conn) = conns.get(slot) else { return Vec::new() };
-        let mut entries: Vec<(usize, &[u8], &[u8])> = Vec::with_capacity(conn.subs.len());
-        let subs = conn.subs.iter().filter_map(|(sid, &sub)| Some((sid, self.get(sub)?)));
-        entries.extend(subs.map(|(sid, sub)| (sid.len(), &**sid, &*sub.subject)));
-        entries.sort_unstable();
-        let mut text = Vec::with_capacity(entries.iter().map(|(_, _, subject)| subject.len() + 1).sum());
-        for (_, _, subject) in entries {
-            text.extend_from_slice(subject);
-            text.push(b' ');
+    /// Calls `visit` with the next few thousand subscriptions of the cursor's connections, and with their client IDs.
+    pub(crate) fn visit_next(&self, conns: &Connections, cursor: &mut SubCursor, mut visit: impl FnMut(u64, &Sub)) {
+        let mut budget = Budget::new(LISTED_PER_STEP);
+        while let Some(&cid) = cursor.cids.front().filter(|_| !budget.is_exhausted()) {
+            let subs = conns.slot_of(cid).and_then(|slot| conns.get(slot)).map(|conn| &conn.subs);
+            let part = subs.and_then(|subs| subs.part(cursor.part));
+            budget.spend(1 + part.as_ref().map_or(0, ExactSizeIterator::len));
+            part.into_iter().flatten().filter_map(|(_, &id)| self.get(id)).for_each(|sub| visit(cid, sub));
+            cursor.part += 1;
+            if subs.is_none_or(|subs| subs.part(cursor.part).is_none()) {
+                cursor.cids.pop_front();
+                cursor.part = 0;
+            }
         }
-        text.pop();
-        text
     }
 
     /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,
@@ -194,7 +217,8 @@ impl Subscriptions {
             return page;
         };
         let mut matching = Vec::new();
-        accounts.iter().for_each(|each| self.for_each_match(each, subject, |id, sub| matching.push((id, sub))));
+        let searched = accounts.iter().skip(account.unwrap_or(0) as usize).take(account.map_or(usize::MAX, |_| 1));
+        searched.for_each(|each| self.for_each_match(each, subject, |id, sub| matching.push((id, sub))));
         matching.sort_unstable_by_key(|&(id, _)| id);
         matching.into_iter().filter(|(_, sub)| is_selected(sub)).for_each(|(_, sub)| add(sub));
         page

@@ -73,7 +73,7 @@ impl Engine {
                     self.run_deferred();
                     match self.conns.get(slot) {
                         Some(conn) if conn.closing.is_none() => {
-                            if conn.paused {
+                            if conn.paused() {
                                 need = 0;
                                 break;
                             }

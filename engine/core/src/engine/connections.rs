@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::cluster::Leafnodes;
 use crate::connections::{Admission, Conn, NoAuthRule};
 use crate::engine::interest_jobs::Job;
 use crate::engine::Engine;
@@ -49,9 +48,16 @@ impl Engine {
     }
 
     fn attach_leafnode(&mut self, slot: u32) {
-        self.cancel_advertising(slot);
         self.leafnodes.attach(&mut self.conns, &self.accounts, &mut self.rng, slot);
-        self.start_interest_job(Job::AdvertiseToLeafnode { slot });
+        self.start_interest_job(Job::AdvertiseToLeafnode { slot, part: 0 });
+    }
+
+    /// Stops sending interest to a leafnode, and the rest of all interest to any server.
+    fn stop_advertising(&mut self, slot: u32) {
+        self.cancel_advertising(slot);
+        if let Some(table) = self.leafnodes.detach(&self.conns, slot) {
+            self.start_interest_job(Job::Discard(table));
+        }
     }
 
     /// Registers a connection from one of the engine's listeners and sends INFO. Closes it with `-ERR` if the
@@ -87,6 +93,7 @@ impl Engine {
     /// client ID is unchanged.
     pub fn readmit(&mut self, cid: u64, admission: Admission, now_ns: u64) -> Option<u32> {
         let slot = self.conns.slot_of(cid)?;
+        self.stop_advertising(slot);
         self.drop_subs(slot);
         self.conns.decrement_account_conns(&mut self.accounts, slot);
         let verbose = admission.options.verbose;
@@ -126,7 +133,7 @@ impl Engine {
         conn.last_match = Default::default();
         if conn.kind.is_leaf() {
             // Leafnode permissions are checked per message, so existing interest can stay.
-            Leafnodes::apply_permissions(&mut self.conns, slot, before.as_deref());
+            self.leafnodes.apply_permissions(&mut self.conns, slot, before.as_deref());
             return Vec::new();
         }
         if conn.mqtt.is_some() {
@@ -188,12 +195,11 @@ impl Engine {
         self.close_mqtt(slot, reason);
         self.leave_rate_limits(slot);
         let sub_views = self.subs.sub_views_of(&self.conns, slot, CLOSED_SUBS_MAX);
-        self.leafnodes.detach(&self.conns, slot);
+        self.stop_advertising(slot);
         self.jetstream.detach(&mut self.conns, slot);
         self.router.detach(&mut self.conns, slot);
         self.suspend_claims_of(slot);
         self.end_flushes_of(slot);
-        self.cancel_advertising(slot);
         let subs = self.conns.get(slot).map_or(0, |conn| conn.subs.len() as u32);
         self.end_subs(slot);
         self.conns.decrement_account_conns(&mut self.accounts, slot);

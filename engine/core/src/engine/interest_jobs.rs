@@ -9,10 +9,12 @@
 //! - The subscriptions of a connection that has ended stop matching at once. They count as interest, and keep the
 //!   connection's slot, until they are removed.
 //! - A subscription counts as interest under its account's former imports until the recount reaches it.
+//!
+//! One line of input can change the interest of hundreds of leafnodes. Its connection then waits for the next step too.
 
 use std::collections::VecDeque;
 
-use crate::cluster::{GatewayCursor, RouteCursor};
+use crate::cluster::{GatewayCursor, LeafnodeInterest, RouteCursor};
 use crate::collections::budget::Budget;
 use crate::engine::Engine;
 use crate::protocol::ConnKind;
@@ -21,14 +23,17 @@ use crate::protocol::ConnKind;
 const STEP_ITEMS: usize = 2048;
 /// A connection with so few subscriptions loses them at once, even when the budget is used up.
 const FEW_SUBS: usize = 32;
+/// How many of its subscriptions are looked up at a time.
+const RELEASED_TOGETHER: usize = 256;
 
 #[derive(Debug)]
 pub(super) enum Job {
     AdvertiseToRoute { slot: u32, cursor: RouteCursor },
     AdvertiseToGateway { slot: u32, cursor: GatewayCursor },
-    AdvertiseToLeafnode { slot: u32 },
+    AdvertiseToLeafnode { slot: u32, part: usize },
     Release { slot: u32 },
     RecountImports,
+    Discard(Box<LeafnodeInterest>),
 }
 
 impl Job {
@@ -36,8 +41,8 @@ impl Job {
         match *self {
             Self::AdvertiseToRoute { slot, .. }
             | Self::AdvertiseToGateway { slot, .. }
-            | Self::AdvertiseToLeafnode { slot } => Some(slot),
-            Self::Release { .. } | Self::RecountImports => None,
+            | Self::AdvertiseToLeafnode { slot, .. } => Some(slot),
+            Self::Release { .. } | Self::RecountImports | Self::Discard(_) => None,
         }
     }
 }
@@ -48,27 +53,30 @@ pub(super) struct InterestJobs {
     cluster: VecDeque<Job>,
     local: VecDeque<Job>,
     leafnodes: VecDeque<Job>,
-    /// The work that new jobs have done since the last `tick`.
-    spent: usize,
+    /// The connections whose input waits for the next step.
+    paused: Vec<u64>,
+    /// For the new jobs and the input until the next `tick`.
+    budget: Budget,
     step_items: usize,
 }
 
 impl Default for InterestJobs {
     fn default() -> Self {
         let [cluster, local, leafnodes] = Default::default();
-        Self { cluster, local, leafnodes, spent: 0, step_items: STEP_ITEMS }
+        Self { cluster, local, leafnodes, paused: Vec::new(), budget: Budget::new(STEP_ITEMS), step_items: STEP_ITEMS }
     }
 }
 
 impl InterestJobs {
     pub(super) fn next_due_ns(&self) -> Option<u64> {
-        (!(self.cluster.is_empty() && self.local.is_empty() && self.leafnodes.is_empty())).then_some(0)
+        let has_jobs = [&self.cluster, &self.local, &self.leafnodes].iter().any(|jobs| !jobs.is_empty());
+        (has_jobs || !self.paused.is_empty()).then_some(0)
     }
 
     fn queue_for(&mut self, job: &Job) -> &mut VecDeque<Job> {
         match job {
             Job::AdvertiseToRoute { .. } | Job::AdvertiseToGateway { .. } => &mut self.cluster,
-            Job::Release { .. } | Job::RecountImports => &mut self.local,
+            Job::Release { .. } | Job::RecountImports | Job::Discard(_) => &mut self.local,
             Job::AdvertiseToLeafnode { .. } => &mut self.leafnodes,
         }
     }
@@ -82,10 +90,17 @@ impl Engine {
     /// Changes the size of the steps, so that a simulation with few subscriptions interrupts every job.
     pub fn set_interest_step(&mut self, items: usize) {
         self.interest_jobs.step_items = items.max(1);
+        self.interest_jobs.budget = Budget::new(self.interest_jobs.step_items);
     }
 
-    fn unspent_budget(&self) -> usize {
-        self.interest_jobs.step_items.saturating_sub(self.interest_jobs.spent)
+    /// Call after a connection's input has changed its interest.
+    pub(super) fn charge_fanout(&mut self, slot: u32) {
+        let (jobs, fanout) = (&mut self.interest_jobs, self.leafnodes.take_fanout());
+        jobs.budget.skip_many(fanout);
+        if let Some(conn) = self.conns.get_mut(slot).filter(|_| fanout > 0 && jobs.budget.is_exhausted()) {
+            conn.awaits_step = true;
+            jobs.paused.push(conn.admission.cid);
+        }
     }
 
     /// Runs a job as far as the budget allows, and queues the rest.
@@ -93,19 +108,24 @@ impl Engine {
         if let Some(conn) = job.advertised_slot().and_then(|slot| self.conns.get_mut(slot)) {
             conn.is_advertising = true;
         }
-        let mut budget = Budget::new(self.unspent_budget());
+        let mut budget = self.interest_jobs.budget;
         if !self.advance_interest_job(&mut job, &mut budget) {
             self.interest_jobs.queue_for(&job).push_back(job);
         }
-        self.interest_jobs.spent += budget.spent();
+        self.interest_jobs.budget = budget;
     }
 
     pub(super) fn tick_interest_jobs(&mut self) {
-        self.interest_jobs.spent = 0;
+        self.interest_jobs.budget = Budget::new(self.interest_jobs.step_items);
+        self.leafnodes.take_fanout();
         if self.interest_jobs.next_due_ns().is_none() {
             return;
         }
-        let mut budget = Budget::new(self.interest_jobs.step_items);
+        for cid in std::mem::take(&mut self.interest_jobs.paused) {
+            self.conns.by_cid_mut(cid).into_iter().for_each(|conn| conn.awaits_step = false);
+            self.resumed.push(cid);
+        }
+        let mut budget = self.interest_jobs.budget;
         while let Some(mut job) = self.interest_jobs.pop() {
             if !self.advance_interest_job(&mut job, &mut budget) {
                 self.interest_jobs.queue_for(&job).push_front(job);
@@ -124,7 +144,10 @@ impl Engine {
                 self.routes.advertise(conns, accounts, leafnodes, *slot, cursor, budget)
             }
             Job::AdvertiseToGateway { slot, cursor } => self.gateways.advertise(conns, accounts, *slot, cursor, budget),
-            Job::AdvertiseToLeafnode { slot } => leafnodes.advertise(conns, accounts, &self.subs, *slot, budget),
+            Job::AdvertiseToLeafnode { slot, part } => {
+                leafnodes.advertise(conns, accounts, &self.subs, (*slot, part), budget)
+            }
+            Job::Discard(table) => table.discard_part(budget),
             Job::Release { slot } => self.release_part(*slot, budget),
             Job::RecountImports => self.recount_imported_interest(budget),
         };
@@ -146,10 +169,11 @@ impl Engine {
     pub(super) fn end_subs(&mut self, slot: u32) {
         let Some(conn) = self.conns.get(slot).filter(|conn| !conn.is_releasing) else { return };
         let (kind, account) = (conn.kind, conn.admission.account);
-        let work = conn.subs.len() + conn.leaf.as_ref().map_or(0, |leaf| leaf.advertised.len());
-        if work <= FEW_SUBS.min(self.interest_jobs.step_items).max(self.unspent_budget()) {
-            self.interest_jobs.spent += work;
-            return self.drop_subs(slot);
+        let InterestJobs { budget, step_items, .. } = &mut self.interest_jobs;
+        if budget.try_spend(conn.subs.len(), self.leafnodes.len(), FEW_SUBS.min(*step_items)) {
+            self.drop_subs(slot);
+            self.leafnodes.take_fanout();
+            return;
         }
         // Requests follow a claim without matching it.
         self.claims_of(slot).into_iter().for_each(|claim| self.remove_sub(claim));
@@ -163,18 +187,15 @@ impl Engine {
     }
 
     fn release_part(&mut self, slot: u32, budget: &mut Budget) -> bool {
-        while let Some(conn) = self.conns.get_mut(slot) {
-            if budget.is_exhausted() {
-                return false;
-            }
-            if !conn.subs.is_empty() {
-                let part = conn.subs.take_part();
-                budget.spend(part.len());
-                part.for_each(|(_, sub_id)| self.remove_sub(sub_id));
-            } else if let Some(leaf) = conn.leaf.as_mut().filter(|leaf| !leaf.advertised.is_empty()) {
-                budget.spend(leaf.advertised.take_part().len());
-            } else {
-                break;
+        while let Some(conn) = self.conns.get(slot).filter(|conn| !conn.subs.is_empty()) {
+            let some: Vec<u32> = conn.subs.values().take(RELEASED_TOGETHER).copied().collect();
+            for sub_id in some {
+                if budget.is_exhausted() {
+                    return false;
+                }
+                self.remove_sub(sub_id);
+                budget.spend(1);
+                budget.skip_many(self.leafnodes.take_fanout());
             }
         }
         self.subs.set_ended(slot, false);

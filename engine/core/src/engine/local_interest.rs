@@ -65,6 +65,7 @@ impl Engine {
                 (None, None) => break,
             }
             budget.spend(1);
+            budget.skip_many(self.leafnodes.take_fanout());
         }
         self.accounts.end_recount();
         true

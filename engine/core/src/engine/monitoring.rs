@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::connections::to_view;
+use crate::connections::SubCursor;
 use crate::engine::Engine;
 use crate::monitoring::{
     AccountView, ConnectionView, GatewayAccountView, InterestReport, PendingRequestView, PublishOutcome, Publishers,
     Refusals, SubscriptionPage, SubscriptionView, Totals,
 };
+use crate::subjects::subject;
 
 /// Number of possible rolls for a weighted mapping.
 const ROLLS: u32 = 100;
@@ -110,20 +112,22 @@ impl Engine {
         self.conns.conn_view(cid)
     }
 
-    /// Returns all subscriptions of the given connections.
-    pub fn sub_views(&self, cids: &[u64]) -> Vec<SubscriptionView> {
-        cids.iter()
-            .filter_map(|&cid| self.conns.slot_of(cid))
-            .flat_map(|slot| self.subs.sub_views_of(&self.conns, slot, usize::MAX))
-            .collect()
+    /// Returns the next subscriptions of a listing.
+    pub fn sub_views(&self, cursor: &mut SubCursor) -> Vec<SubscriptionView> {
+        let mut views = Vec::new();
+        self.subs.visit_next(&self.conns, cursor, |_, sub| views.push(self.subs.sub_view(&self.conns, sub)));
+        views
     }
 
-    /// Returns each connection's subscription subjects, space-separated and ordered by sid (numeric sids sort
-    /// numerically). The compact format keeps this cheap, since it blocks message delivery.
-    pub fn subjects_of(&self, cids: &[u64]) -> Vec<Vec<u8>> {
-        cids.iter()
-            .map(|&cid| self.conns.slot_of(cid).map_or_else(Vec::new, |slot| self.subs.subjects(&self.conns, slot)))
-            .collect()
+    /// Returns the client IDs of those of the next subscriptions of a listing that overlap `filter`.
+    pub fn overlapping_subscribers(&self, cursor: &mut SubCursor, filter: &[u8]) -> Vec<u64> {
+        let mut cids = Vec::new();
+        self.subs.visit_next(&self.conns, cursor, |cid, sub| {
+            if cids.last() != Some(&cid) && subject::overlap(&sub.subject, filter) {
+                cids.push(cid);
+            }
+        });
+        cids
     }
 
     /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,

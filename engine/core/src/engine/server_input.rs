@@ -58,7 +58,7 @@ impl Engine {
                     self.run_deferred();
                     match self.conns.get(slot) {
                         Some(conn) if conn.closing.is_none() => {
-                            if conn.paused || self.conns.needs_flush() {
+                            if conn.paused() || self.conns.needs_flush() {
                                 need = 0;
                                 break;
                             }
@@ -132,14 +132,17 @@ impl Engine {
                 if kind.is_gateway() =>
             {
                 self.handle_gateway_interest(slot, kind, frame);
+                self.charge_fanout(slot);
             }
             Frame::Subscribe { origin, account, subject, queue } => {
                 let origin = self.leafnodes.intern_origin(origin);
                 self.handle_remote_sub(slot, origin, account, subject, queue);
+                self.charge_fanout(slot);
             }
             Frame::Unsubscribe { origin, account, subject, queue } => {
                 let origin = self.leafnodes.intern_origin(origin);
                 self.handle_remote_unsub(slot, origin, account, subject, queue);
+                self.charge_fanout(slot);
             }
             Frame::Ping => {
                 self.conns.handle_ping(slot);

@@ -46,6 +46,7 @@ impl Engine {
                 return;
             }
             self.add_sub(slot, subject, queue, sid);
+            self.charge_fanout(slot);
         }
         if verbose {
             self.conns.send(slot, b"+OK\r\n");
@@ -122,6 +123,7 @@ impl Engine {
                 Some(sub) if max > sub.delivered => sub.max = max,
                 _ => self.remove_sub(sub_id),
             }
+            self.charge_fanout(slot);
         }
         if verbose {
             self.conns.send(slot, b"+OK\r\n");

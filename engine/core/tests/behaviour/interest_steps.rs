@@ -1,9 +1,9 @@
 //! Interest that moves in steps ends as if it had moved at once, whatever happens between the steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use natsfleet_core::connections::{Admission, LeafnodeInfo, OriginSupport};
+use natsfleet_core::connections::{Admission, LeafnodeInfo, OriginSupport, SubCursor};
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::imports::{Imports, StreamImportSpec};
 use natsfleet_core::protocol::errors::CloseReason;
@@ -68,13 +68,15 @@ impl Server {
         Self { engine, peers: BTreeMap::new() }
     }
 
+    /// All connections after those in `CONNECTIONS` are like the one at `LEAFNODE`.
     fn open(&mut self, at: usize) {
-        let (kind, account) = CONNECTIONS[at];
+        let (kind, account) = *CONNECTIONS.get(at).unwrap_or(&CONNECTIONS[LEAFNODE]);
         // One route tells the origins of interest apart, and the other gets their sum.
         let knows_origins = at == ROUTE;
         let origin_support =
             OriginSupport { clustered: knows_origins, unclustered: knows_origins, on_unsubscribe: knows_origins };
-        let leaf = LeafnodeInfo { cluster: format!("c{at}").into_bytes().into(), isolated: false };
+        let cluster: &[u8] = if at == LEAFNODE || at == CONNECTIONS.len() - 1 { b"site" } else { b"" };
+        let leaf = LeafnodeInfo { cluster: cluster.into(), isolated: at == LEAFNODE + 1 };
         let options =
             ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: true };
         let (cid, payload_max) = (at as u64 + 1, 1 << 20);
@@ -100,6 +102,7 @@ impl Server {
     fn send(&mut self, at: usize, text: &str) {
         let mut used = 0;
         while used < text.len() {
+            assert!(!self.is_paused(at));
             used += self.engine.feed(self.peers[&at].slot, text.as_bytes(), used, 1).used;
             self.flush();
         }
@@ -293,4 +296,37 @@ fn changed_import_keeps_the_interest_that_it_still_creates() {
     server.import(IMPORTS[3]);
     assert!(server.finish() >= 3);
     assert!(server.peers.values().all(|peer| peer.lines.is_empty()));
+}
+
+#[test]
+fn input_that_concerns_many_leafnodes_waits_for_the_next_step() {
+    let (mut server, leafnodes) = (Server::new(None), 100..300);
+    leafnodes.clone().chain([CLIENT]).for_each(|at| server.open(at));
+    server.finish();
+    let text: String = (0..1000).map(|sid| format!("SUB x.s{sid} {sid}\r\n")).collect();
+    let (mut used, mut steps) = (0, 0);
+    while used < text.len() {
+        used += server.engine.feed(server.peers[&CLIENT].slot, text.as_bytes(), used, 1).used;
+        assert_eq!(server.is_paused(CLIENT), used < text.len());
+        server.tick();
+        steps += 1;
+    }
+    let count = |server: &Server, at| server.peers[&at].interest.keys().filter(|key| key.contains("x.s")).count();
+    assert!(steps >= 3 && leafnodes.clone().all(|at| count(&server, at) == 1000));
+    server.close(CLIENT);
+    assert!(server.finish() >= 3 && leafnodes.clone().all(|at| count(&server, at) == 0));
+}
+
+#[test]
+fn long_listing_has_each_subscription_once() {
+    let mut server = Server::new(None);
+    [CLIENT, IMPORTER].into_iter().for_each(|at| server.open(at));
+    server.subscribe_many(CLIENT, 20_000);
+    server.subscribe_many(IMPORTER, 3);
+    let (mut cursor, mut steps) = (SubCursor::new(vec![1, 99, 2]), Vec::new());
+    while !cursor.is_finished() {
+        steps.push(server.engine.sub_views(&mut cursor));
+    }
+    let distinct: BTreeSet<_> = steps.iter().flatten().map(|view| (view.cid, &view.sid)).collect();
+    assert_eq!((steps.len(), steps.concat().len(), distinct.len()), (3, 20_003, 20_003));
 }

@@ -2,6 +2,7 @@
 //! the baseline.
 
 use natsfleet_core::connections::Admission;
+use natsfleet_core::connections::SubCursor;
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::protocol::ConnectOptions;
 use proptest::prelude::*;
@@ -123,7 +124,11 @@ impl Server {
         let cids: Vec<u64> = (1..=self.slots.len() as u64).collect();
         let events: Vec<_> = std::iter::from_fn(|| self.engine.events().pop()).collect();
         let (conns, accounts) = (self.engine.conn_views(&cids), self.engine.account_views());
-        format!("{:?}\n{conns:?}\n{accounts:?}\n{:?}\n{events:?}", self.engine.totals(), self.engine.sub_views(&cids))
+        format!(
+            "{:?}\n{conns:?}\n{accounts:?}\n{:?}\n{events:?}",
+            self.engine.totals(),
+            self.engine.sub_views(&mut SubCursor::new(cids))
+        )
     }
 }
 

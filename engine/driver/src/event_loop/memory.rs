@@ -1,7 +1,7 @@
 //! Returns memory to the kernel after a mass unsubscribe or disconnect.
 //!
 //! The system allocator keeps free pages that lie between allocations. Asking it for them takes milliseconds, so the
-//! thread asks only once the engine's objects have stayed at half of their peak.
+//! thread asks only once the engine's objects have stayed a third below their peak.
 
 use natsfleet_core::engine::ObjectCounts;
 
@@ -22,7 +22,7 @@ impl MemoryReturn {
     pub(super) fn observe(&mut self, counts: ObjectCounts, now_ns: u64) -> bool {
         let bytes = counts.subscriptions * SUBSCRIPTION_BYTES + counts.connections * CONNECTION_BYTES;
         self.peak_bytes = self.peak_bytes.max(bytes);
-        let has_fallen = self.peak_bytes - bytes >= FREED_BYTES_MIN.max(bytes);
+        let has_fallen = self.peak_bytes - bytes >= FREED_BYTES_MIN.max(bytes / 2);
         self.due_ns = has_fallen.then(|| self.due_ns.unwrap_or(now_ns + DELAY_NS));
         let is_due = self.due_ns.take_if(|due_ns| *due_ns <= now_ns).is_some();
         if is_due {
@@ -47,7 +47,7 @@ mod tests {
     fn only_a_large_and_lasting_fall_trims() {
         assert_eq!(trims(&[100_000, 10, 10, 10, 10]), [2]);
         assert_eq!(trims(&[100_000, 10, 100_000, 10, 100_000]), [0; 0]);
-        assert_eq!(trims(&[100_000, 60_000, 60_000, 60_000]), [0; 0]);
+        assert_eq!(trims(&[100_000, 70_000, 70_000, 70_000]), [0; 0]);
         assert_eq!(trims(&[1000, 0, 0, 0]), [0; 0]);
     }
 }

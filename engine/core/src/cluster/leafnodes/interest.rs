@@ -1,198 +1,215 @@
 //! Interest propagation to leafnodes and hubs.
 //!
-//! A leafnode receives its account's interest from local clients, routes and, unless it is isolated, other leafnodes.
-//! Its own interest and that of its cluster are excluded. A hub receives the interest of this server's clients, streams
-//! and leafnodes. Both also receive mapping sources, service imports, the loop detection subject and, with gateways,
-//! `_GR_.>`.
-//!
-//! Each connection counts its advertised interest, so updates are sent only for the first and last subscription and for
-//! queue weight changes.
+//! An account with such connections has one table of its interest by [source](super::sources), which they all share.
+//! A connection is notified of the first and last subscription that it gets on a subject, and of queue weight changes.
+//! It also gets mapping sources, service imports, the loop detection subject and, with gateways, `_GR_.>`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::accounts::Accounts;
 use crate::cluster::interest::{
-    adjust_count, interest_key, propagates_to_exporters, push_interest, send_lines, split_interest, InterestOwner,
-    InterestRef, SubRef,
+    interest_key, propagates_to_exporters, push_interest, send_lines, split_interest, InterestOwner, InterestRef,
+    SubRef,
 };
-use crate::cluster::is_callout_inbox;
-use crate::cluster::leafnodes::{Leafnodes, LOOP_PREFIX};
+use crate::cluster::leafnodes::sources::{Receiver, Source, Sources};
+use crate::cluster::leafnodes::{AccountLeafnodes, Leafnodes, LOOP_PREFIX};
 use crate::collections::budget::Budget;
+use crate::collections::hash::seeded_state;
+use crate::collections::split_map::SplitMap;
 use crate::connections::{Conn, Connections, Subscriptions};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
 use crate::subjects::permissions::Permissions;
-use crate::subjects::reserved::{is_router_queue, SubjectScope};
+
+/// The interest of an account that has leafnode connections.
+#[derive(Debug)]
+pub(crate) struct LeafnodeInterest {
+    /// By `interest_key`.
+    sources: SplitMap<Box<[u8]>, Sources>,
+    /// The subscriptions with this or a higher ID are not counted yet. No connection gets anything until all are.
+    counted_below: u32,
+    /// The subjects that count without a subscription.
+    implicit: BTreeSet<Box<[u8]>>,
+}
+
+impl LeafnodeInterest {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { sources: SplitMap::with_hasher(seeded_state(seed)), counted_below: 0, implicit: BTreeSet::new() }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.counted_below == u32::MAX
+    }
+
+    /// Changes a count, and notifies those of `slots` for which that makes a difference.
+    fn adjust(&mut self, conns: &mut Connections, slots: &[u32], source: Source, key: &[u8], delta: i64) {
+        let slots = if self.is_complete() { slots } else { &[] };
+        if !self.sources.contains_key(key) {
+            self.sources.insert(key.into(), Sources::NONE);
+        }
+        let Some(sources) = self.sources.get_mut(key) else { return };
+        let delta = sources.adjust(source, delta);
+        let (totals, is_queue, mut line) = (sources.totals(), split_interest(key).1.is_some(), Vec::new());
+        for &slot in slots.iter().filter(|_| delta != 0) {
+            let Some(conn) = conns.get(slot) else { continue };
+            let receiver = Receiver::new(slot, conn);
+            let Some(weight) = receiver.gets(source).then(|| totals.weight_for(receiver)) else { continue };
+            if (is_queue || weight == 0 || weight as i64 == delta) && permits_interest(hub_permissions(conn), key) {
+                line.clear();
+                push_line(&mut line, key, weight);
+                conns.send_interest(slot, &line);
+            }
+        }
+        if sources.is_empty() {
+            self.sources.remove(key);
+        }
+    }
+
+    /// Continues to count the subscriptions that existed before the account's first connection.
+    fn count_subs(
+        &mut self,
+        conns: &mut Connections,
+        (accounts, account_id): (&Accounts, u32),
+        subs: &Subscriptions,
+        budget: &mut Budget,
+    ) {
+        let system = accounts.get(account_id).is_some_and(|account| account.system);
+        for (id, sub) in subs.iter_from(self.counted_below) {
+            if budget.is_exhausted() {
+                self.counted_below = id;
+                return;
+            }
+            let imported = accounts.counted_exporter_subjects(id, sub.account, &sub.subject);
+            if sub.draining || (sub.account != account_id && imported.is_empty()) {
+                budget.skip();
+                continue;
+            }
+            budget.spend(1 + imported.len());
+            let Some(owner) = InterestOwner::of(conns, SubRef::new(id, sub)) else { continue };
+            let own = (sub.account == account_id).then_some((owner, &*sub.subject));
+            let imported = imported.iter().filter(|(to, _)| *to == account_id && propagates_to_exporters(owner.kind));
+            for (owner, subject) in own.into_iter().chain(imported.map(|(_, it)| (owner.in_exporter(), &it[..]))) {
+                let queue = sub.queue.as_deref();
+                if let Some(source) = Source::of(owner, system, subject, queue) {
+                    self.adjust(conns, &[], source, &interest_key(subject, queue), sub.weight.max(1).into());
+                }
+            }
+        }
+        self.counted_below = u32::MAX;
+    }
+
+    /// Frees some of a table that is no longer used. Returns whether it is empty.
+    pub(crate) fn discard_part(&mut self, budget: &mut Budget) -> bool {
+        while !self.sources.is_empty() && !budget.is_exhausted() {
+            budget.spend(self.sources.take_part().len());
+        }
+        self.sources.is_empty()
+    }
+}
 
 impl Leafnodes {
     /// Propagates a change of `delta` in the interest of `owner` to the account's leafnode connections.
     pub(crate) fn update_interest(
-        &self,
+        &mut self,
         conns: &mut Connections,
         accounts: &Accounts,
         owner: InterestOwner,
         (account_id, subject, queue): InterestRef<'_>,
         delta: i64,
     ) {
-        let slots = self.in_account(account_id);
-        let Some(account) = accounts.get(account_id).filter(|_| !slots.is_empty()) else {
+        let Some(AccountLeafnodes { slots, interest: Some(table), .. }) = self.by_account.get_mut(account_id as usize)
+        else {
             return;
         };
-        if queue.is_some_and(is_router_queue) {
-            return;
-        }
-        let system = account.system;
-        let key = interest_key(subject, queue);
-        for &slot in slots {
-            let is_counted = |conn: &Conn| conn.leaf.as_ref().is_some_and(|leaf| owner.sub_id < leaf.counted_below);
-            if conns
-                .get(slot)
-                .is_some_and(|conn| is_counted(conn) && should_advertise(conn, slot, owner, system, subject))
-            {
-                count_and_send(conns, slot, &key, delta);
-            }
+        let system = accounts.get(account_id).is_some_and(|account| account.system);
+        if let Some(source) = Source::of(owner, system, subject, queue).filter(|_| owner.sub_id < table.counted_below) {
+            table.adjust(conns, slots, source, &interest_key(subject, queue), delta);
+            self.fanout += slots.len() - 1;
         }
     }
 
-    /// Continues to count and send the subscriptions for a new connection. Returns whether it has finished.
+    /// Returns how many further connections, besides the first, the changes since the last call have concerned.
+    pub(crate) fn take_fanout(&mut self) -> usize {
+        std::mem::take(&mut self.fanout)
+    }
+
+    /// Continues to send a new connection all interest, from this `part` of the table on. Returns whether it has finished.
     pub(crate) fn advertise(
-        &self,
+        &mut self,
         conns: &mut Connections,
         accounts: &Accounts,
         subs: &Subscriptions,
-        slot: u32,
+        (slot, part): (u32, &mut usize),
         budget: &mut Budget,
     ) -> bool {
-        let Some((conn, leaf)) = conns.get(slot).and_then(|conn| Some((conn, conn.leaf.as_ref()?))) else {
-            return true;
-        };
-        let account_id = conn.admission.account;
-        let system = accounts.get(account_id).is_some_and(|account| account.system);
-        let (mut found, mut counted_below) = (Vec::new(), u32::MAX);
-        for (id, sub) in subs.iter_from(leaf.counted_below) {
-            if budget.is_exhausted() {
-                counted_below = id;
-                break;
-            }
-            let imported = accounts.counted_exporter_subjects(id, sub.account, &sub.subject);
-            if sub.account != account_id && imported.is_empty() {
-                budget.skip();
-                continue;
-            }
-            budget.spend(1 + imported.len());
-            let is_interest = !sub.draining && !sub.queue.as_deref().is_some_and(is_router_queue);
-            let Some(owner) = InterestOwner::of(conns, SubRef::new(id, sub)).filter(|_| is_interest) else { continue };
-            let own = (sub.account == account_id).then_some((owner, &*sub.subject));
-            let imported =
-                imported.iter().filter(|(exporter, _)| *exporter == account_id && propagates_to_exporters(owner.kind));
-            for (owner, subject) in
-                own.into_iter().chain(imported.map(|(_, remote)| (owner.in_exporter(), &remote[..])))
-            {
-                if should_advertise(conn, slot, owner, system, subject) {
-                    found.push((interest_key(subject, sub.queue.as_deref()), sub.weight.max(1)));
+        let Some(account_id) = conns.get(slot).map(|conn| conn.admission.account) else { return true };
+        let state = self.by_account.get_mut(account_id as usize);
+        let Some(table) = state.and_then(|state| state.interest.as_mut()) else { return true };
+        if !table.is_complete() {
+            table.count_subs(conns, (accounts, account_id), subs, budget);
+        }
+        let Some(conn) = conns.get(slot).filter(|_| table.is_complete()) else { return false };
+        let (receiver, mut lines) = (Receiver::new(slot, conn), Vec::new());
+        while let Some(entries) = table.sources.part(*part).filter(|_| !budget.is_exhausted()) {
+            budget.spend(entries.len() + 1);
+            for (key, sources) in entries {
+                let weight = sources.totals().weight_for(receiver);
+                if weight > 0 && permits_interest(hub_permissions(conn), key) {
+                    push_line(&mut lines, key, weight);
                 }
             }
+            *part += 1;
         }
-        let Some(conn) = conns.get_mut(slot) else { return true };
-        let (mut lines, mut queues) = (Vec::new(), BTreeMap::new());
-        for (key, weight) in &found {
-            match count(conn, key, (*weight).into()) {
-                Some(weight) if split_interest(key).1.is_some() => drop(queues.insert(key, weight)),
-                Some(count) => push_line(&mut lines, key, count),
-                None => {}
-            }
-        }
-        queues.into_iter().for_each(|(key, weight)| push_line(&mut lines, key, weight));
-        conn.leaf.iter_mut().for_each(|leaf| leaf.counted_below = counted_below);
         send_lines(conns, slot, &lines);
-        counted_below == u32::MAX
+        table.sources.part(*part).is_none()
     }
 
     /// Sends a hub the difference that its new permissions make.
-    pub(crate) fn apply_permissions(conns: &mut Connections, slot: u32, before: Option<&Permissions>) {
-        let Some(conn) = conns.get(slot).filter(|conn| conn.kind == ConnKind::LeafHub) else { return };
-        let after = conn.admission.permissions.as_deref();
-        let Some(leaf) = conn.leaf.as_ref().filter(|_| before.is_some() || after.is_some()) else { return };
-        let mut lines = Vec::new();
-        for (key, &count) in leaf.advertised.iter() {
+    pub(crate) fn apply_permissions(&self, conns: &mut Connections, slot: u32, before: Option<&Permissions>) {
+        let Some(conn) = conns.get(slot).filter(|conn| conn.kind == ConnKind::LeafHub && conn.leaf.is_some()) else {
+            return;
+        };
+        let (after, receiver, mut lines) = (hub_permissions(conn), Receiver::new(slot, conn), Vec::new());
+        let table = self.by_account.get(conn.admission.account as usize).and_then(|state| state.interest.as_ref());
+        let Some(table) = table.filter(|table| table.is_complete() && before.or(after).is_some()) else { return };
+        for (key, sources) in table.sources.iter() {
             let [was_permitted, is_permitted] = [before, after].map(|each| permits_interest(each, key));
-            if was_permitted != is_permitted {
-                push_line(&mut lines, key, if is_permitted { count } else { 0 });
+            let weight = if was_permitted == is_permitted { 0 } else { sources.totals().weight_for(receiver) };
+            if weight > 0 {
+                push_line(&mut lines, key, if is_permitted { weight } else { 0 });
             }
         }
         send_lines(conns, slot, &lines);
     }
 
-    /// Sends an account's connections the changes in the subjects that need no subscription.
+    /// Updates the subjects that an account's connections get without a subscription.
     pub(crate) fn refresh_implicit(&mut self, conns: &mut Connections, accounts: &Accounts, account_id: u32) {
-        if self.in_account(account_id).is_empty() {
+        let Some((account, state)) = accounts.get(account_id).zip(self.by_account.get_mut(account_id as usize)) else {
             return;
-        }
-        let after = self.list_implicit(conns, accounts, account_id);
-        let Some(state) = self.by_account.get_mut(account_id as usize) else { return };
-        let before = std::mem::replace(&mut state.implicit, after);
-        let added = state.implicit.difference(&before).map(|subject| (subject, 1));
-        for (subject, delta) in added.chain(before.difference(&state.implicit).map(|subject| (subject, -1))) {
-            state.slots.iter().for_each(|&slot| count_and_send(conns, slot, subject, delta));
-        }
-    }
-
-    /// Sends those subjects to a new connection.
-    pub(super) fn add_implicit(&mut self, conns: &mut Connections, accounts: &Accounts, account_id: u32, slot: u32) {
-        let first = (self.in_account(account_id) == [slot]).then(|| self.list_implicit(conns, accounts, account_id));
-        let Some(state) = self.by_account.get_mut(account_id as usize) else { return };
-        first.into_iter().for_each(|subjects| state.implicit = subjects);
-        state.implicit.iter().for_each(|subject| count_and_send(conns, slot, subject, 1));
-    }
-
-    fn list_implicit(&self, conns: &Connections, accounts: &Accounts, account_id: u32) -> BTreeSet<Box<[u8]>> {
-        let found = accounts.get(account_id).zip(self.by_account.get(account_id as usize));
-        let Some((account, state)) = found else { return BTreeSet::new() };
-        let mut implicit = BTreeSet::from([state.loop_subject.clone()]);
-        implicit.extend(account.mappings.iter().flat_map(|mappings| mappings.sources()).map(Box::from));
+        };
+        let Some(table) = &mut state.interest else { return };
+        let mut after = BTreeSet::from([state.loop_subject.clone()]);
+        after.extend(account.mappings.iter().flat_map(|mappings| mappings.sources()).map(Box::from));
         if let Some(imported) = &account.imported {
-            implicit.extend(imported.imports.services.iter().map(|service| service.local.clone()));
+            after.extend(imported.imports.services.iter().map(|service| service.local.clone()));
         }
         let gateway_prefix = conns.settings().gateways.then_some(GATEWAY_REPLY_PREFIX);
         let prefixes = state.service_reply_prefix.as_deref().into_iter().chain(gateway_prefix);
-        implicit.extend(prefixes.map(|prefix| [prefix, b">"].concat().into()));
-        implicit
+        after.extend(prefixes.map(|prefix| [prefix, b">"].concat().into()));
+        let before = std::mem::take(&mut table.implicit);
+        let added = after.difference(&before).map(|subject| (subject, 1));
+        for (subject, delta) in added.chain(before.difference(&after).map(|subject| (subject, -1))) {
+            table.adjust(conns, &state.slots, Source::LOCAL, subject, delta);
+        }
+        table.implicit = after;
     }
 }
 
-/// Changes a connection's count of a key. Returns the new count if the peer must learn of it.
-fn count(conn: &mut Conn, key: &[u8], delta: i64) -> Option<u32> {
-    let (before, count) = adjust_count(&mut conn.leaf.as_mut()?.advertised, key, delta);
-    let is_news = count != before && (count == 0 || before == 0 || split_interest(key).1.is_some());
-    let hub_permissions = conn.admission.permissions.as_deref().filter(|_| conn.kind == ConnKind::LeafHub);
-    (is_news && permits_interest(hub_permissions, key)).then_some(count)
+fn push_line(out: &mut Vec<u8>, key: &[u8], weight: u64) {
+    push_interest(out, b"LS", [], split_interest(key), weight.try_into().unwrap_or(u32::MAX));
 }
 
-fn count_and_send(conns: &mut Connections, slot: u32, key: &[u8], delta: i64) {
-    if let Some(count) = conns.get_mut(slot).and_then(|conn| count(conn, key, delta)) {
-        let mut line = Vec::new();
-        push_line(&mut line, key, count);
-        conns.send_interest(slot, &line);
-    }
-}
-
-fn push_line(out: &mut Vec<u8>, key: &[u8], count: u32) {
-    push_interest(out, b"LS", [], split_interest(key), count);
-}
-
-/// Returns true if the interest of `owner` is advertised to this leafnode connection.
-fn should_advertise(conn: &Conn, slot: u32, owner: InterestOwner, system: bool, subject: &[u8]) -> bool {
-    let relevant = match (conn.kind, owner.kind) {
-        _ if owner.slot == slot => false,
-        (_, ConnKind::Client | ConnKind::Link | ConnKind::JetStream | ConnKind::Sibling) => true,
-        // Outside the system account, each server handles the requests of its own clients.
-        (_, ConnKind::Internal) => system || is_callout_inbox(subject),
-        (_, ConnKind::LeafSpoke) => true,
-        (ConnKind::LeafSpoke, ConnKind::LeafHub | ConnKind::Route | ConnKind::GatewayOut) => true,
-        _ => false,
-    };
-    let same_cluster = owner.cluster != 0 && owner.cluster == conn.cluster();
-    let isolated = conn.admission.leaf.isolated && owner.kind.is_leaf();
-    relevant && !same_cluster && !isolated && !SubjectScope::classify(system, subject).is_internal()
+fn hub_permissions(conn: &Conn) -> Option<&Permissions> {
+    conn.admission.permissions.as_deref().filter(|_| conn.kind == ConnKind::LeafHub)
 }
 
 /// A hub receives interest only in subjects that it may publish to.

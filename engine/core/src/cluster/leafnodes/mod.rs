@@ -1,12 +1,13 @@
 //! Leafnode connections, their origin clusters and loop detection subjects.
 
 mod interest;
+mod sources;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
+pub(crate) use self::interest::LeafnodeInterest;
 use crate::accounts::Accounts;
-use crate::cluster::interest::InterestCounts;
-use crate::collections::hash::{seeded_state, Rng};
+use crate::collections::hash::Rng;
 use crate::connections::{Connections, LeafnodeState};
 use crate::imports::push_base62;
 use crate::protocol::ConnKind;
@@ -28,8 +29,8 @@ struct AccountLeafnodes {
     loop_subject: Box<[u8]>,
     /// Prefix of the `_R_.` reply subjects in this account, set when the first one is allocated.
     service_reply_prefix: Option<Box<[u8]>>,
-    /// The subjects that the connections in `slots` get without a subscription.
-    implicit: BTreeSet<Box<[u8]>>,
+    /// Set while there are connections.
+    interest: Option<Box<LeafnodeInterest>>,
 }
 
 /// The established leafnode connections and the names of their clusters.
@@ -38,6 +39,8 @@ pub(crate) struct Leafnodes {
     by_account: Vec<AccountLeafnodes>,
     /// Number of connections in all accounts.
     count: u32,
+    /// What `take_fanout` returns.
+    fanout: usize,
     /// Cluster IDs by name. IDs start at 1; `cluster_names` is the reverse mapping.
     clusters: HashMap<Box<[u8]>, u32>,
     cluster_names: Vec<Box<[u8]>>,
@@ -52,6 +55,10 @@ impl Leafnodes {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.count as usize
     }
 
     pub(crate) fn slots(&self) -> impl Iterator<Item = &u32> {
@@ -78,9 +85,8 @@ impl Leafnodes {
         self.cluster_names.get((cluster_id as usize).checked_sub(1)?).map(|name| &**name)
     }
 
-    /// Registers an authenticated leafnode connection. `advertise` then sends it the account's subscriptions.
+    /// Registers an authenticated leafnode connection. `advertise` then sends it the account's interest.
     pub(crate) fn attach(&mut self, conns: &mut Connections, accounts: &Accounts, rng: &mut Rng, slot: u32) {
-        self.detach(conns, slot);
         let Some(conn) = conns.get(slot) else { return };
         let (account_id, cluster) = (conn.admission.account, conn.admission.leaf.cluster.clone());
         let cluster = self.intern_cluster(&cluster);
@@ -95,26 +101,29 @@ impl Leafnodes {
         if account.loop_subject.is_empty() {
             account.loop_subject = [LOOP_PREFIX, &digits].concat().into();
         }
+        account.interest.get_or_insert_with(|| Box::new(LeafnodeInterest::new(seed)));
         self.count += 1;
         let Some(conn) = conns.get_mut(slot) else { return };
-        let advertised = InterestCounts::with_hasher(seeded_state(seed));
-        conn.leaf = Some(Box::new(LeafnodeState { cluster, site, advertised, counted_below: 0 }));
+        conn.leaf = Some(Box::new(LeafnodeState { cluster, site }));
         let info = std::mem::take(&mut conn.admission.first_pong_info);
         if !info.is_empty() {
             conns.send(slot, &info);
         }
-        self.add_implicit(conns, accounts, account_id, slot);
+        if self.in_account(account_id).len() == 1 {
+            self.refresh_implicit(conns, accounts, account_id);
+        }
     }
 
-    /// Stops sending interest updates to a leafnode connection.
-    pub(crate) fn detach(&mut self, conns: &Connections, slot: u32) {
-        let Some(account_id) = conns.get(slot).map(|conn| conn.admission.account) else { return };
-        let Some(account) = self.by_account.get_mut(account_id as usize) else { return };
+    /// Stops sending interest updates to a leafnode connection. Returns the account's table if that was the last one.
+    pub(crate) fn detach(&mut self, conns: &Connections, slot: u32) -> Option<Box<LeafnodeInterest>> {
+        let account_id = conns.get(slot).filter(|conn| conn.leaf.is_some())?.admission.account;
+        let account = self.by_account.get_mut(account_id as usize)?;
         let before = account.slots.len();
         account.slots.retain(|&leaf| leaf != slot);
         if account.slots.len() < before {
             self.count = self.count.saturating_sub(1);
         }
+        account.interest.take_if(|_| account.slots.is_empty())
     }
 
     /// Returns the ID of a cluster name, or 0 if it is empty. Names are never freed, so those over the length or count

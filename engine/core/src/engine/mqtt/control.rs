@@ -42,7 +42,7 @@ impl Engine {
     /// Subscribes an open store for the control plane. Messages arrive as events that carry `tag`.
     pub fn subscribe_mqtt_store(&mut self, account: u32, subject: &[u8], tag: u64) {
         let (slot, sid) = (self.mqtt.stores.get(&account).map(|store| store.slot), Sid::Control(tag).encode());
-        let is_new = |&slot: &u32| self.conns.get(slot).is_some_and(|conn| !conn.subs.contains_key(&*sid));
+        let is_new = |&slot: &u32| self.conns.get(slot).is_some_and(|conn| !conn.subs.contains_key(&sid));
         if let Some(slot) = slot.filter(is_new).filter(|_| subject::is_valid(subject)) {
             self.add_sub(slot, subject, None, &sid);
         }

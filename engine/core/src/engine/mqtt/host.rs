@@ -138,7 +138,7 @@ impl Host for SessionHost<'_> {
     fn subscribe(&mut self, sid: Sid, subject: &[u8], queue: Option<&[u8]>) {
         let sid = sid.encode();
         let Some((slot, conn)) = self.slot.zip(self.conn()) else { return };
-        match conn.subs.get(&*sid).copied() {
+        match conn.subs.get(&sid).copied() {
             None => self.engine.add_sub(slot, subject, queue, &sid),
             Some(known) => {
                 let filtered = conn.admission.permissions.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
@@ -148,7 +148,7 @@ impl Host for SessionHost<'_> {
     }
 
     fn unsubscribe(&mut self, sid: Sid) {
-        if let Some(sub) = self.conn().and_then(|conn| conn.subs.get(&*sid.encode()).copied()) {
+        if let Some(sub) = self.conn().and_then(|conn| conn.subs.get(&sid.encode()).copied()) {
             self.engine.remove_sub(sub);
         }
     }

@@ -1,0 +1,158 @@
+//! The sources of the interest in one subject, and how much of it each leafnode connection gets.
+//!
+//! A leafnode gets its account's interest from local clients, routes and, unless it is isolated, other leafnodes. A hub
+//! gets the interest of this server's clients, streams and leafnodes. Neither gets its own or that of its cluster.
+
+use crate::cluster::interest::InterestOwner;
+use crate::cluster::is_callout_inbox;
+use crate::connections::Conn;
+use crate::protocol::ConnKind;
+use crate::subjects::reserved::{is_router_queue, SubjectScope};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Local,
+    /// Routes and gateways.
+    Remote,
+    Leafnode,
+    Hub,
+}
+
+const CLASSES: [Class; 4] = [Class::Local, Class::Remote, Class::Leafnode, Class::Hub];
+
+/// The connections from which some interest is withheld, because it is their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Home {
+    None,
+    Cluster(u32),
+    /// The slot of a leafnode connection without a cluster.
+    Connection(u32),
+}
+
+impl Home {
+    fn new(cluster: u32, slot: Option<u32>) -> Self {
+        match (cluster, slot) {
+            (0, None) => Self::None,
+            (0, Some(slot)) => Self::Connection(slot),
+            _ => Self::Cluster(cluster),
+        }
+    }
+}
+
+/// Subscriptions that every leafnode connection treats alike.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    home: Home,
+    class: Class,
+}
+
+impl Source {
+    pub(super) const LOCAL: Self = Self { home: Home::None, class: Class::Local };
+
+    /// Returns `None` if no leafnode connection gets this interest. `system` says that the account is the system account.
+    pub(super) fn of(owner: InterestOwner, system: bool, subject: &[u8], queue: Option<&[u8]>) -> Option<Self> {
+        let class = match owner.kind {
+            ConnKind::Client | ConnKind::Link | ConnKind::JetStream | ConnKind::Sibling => Class::Local,
+            // Outside the system account, each server handles the requests of its own clients.
+            ConnKind::Internal if system || is_callout_inbox(subject) => Class::Local,
+            ConnKind::Route | ConnKind::GatewayOut => Class::Remote,
+            ConnKind::LeafSpoke => Class::Leafnode,
+            ConnKind::LeafHub => Class::Hub,
+            _ => return None,
+        };
+        let is_public = !queue.is_some_and(is_router_queue) && !SubjectScope::classify(system, subject).is_internal();
+        let home = Home::new(owner.cluster, owner.kind.is_leaf().then_some(owner.slot));
+        is_public.then_some(Self { home, class })
+    }
+}
+
+/// A leafnode connection as a receiver of interest.
+#[derive(Clone, Copy)]
+pub(super) struct Receiver {
+    home: Home,
+    is_hub: bool,
+    is_isolated: bool,
+}
+
+impl Receiver {
+    pub(super) fn new(slot: u32, conn: &Conn) -> Self {
+        let (is_hub, is_isolated) = (conn.kind == ConnKind::LeafHub, conn.admission.leaf.isolated);
+        Self { home: Home::new(conn.cluster(), Some(slot)), is_hub, is_isolated }
+    }
+
+    fn gets_class(self, class: Class) -> bool {
+        match class {
+            Class::Local => true,
+            Class::Remote => !self.is_hub,
+            Class::Leafnode => !self.is_isolated,
+            Class::Hub => !self.is_hub && !self.is_isolated,
+        }
+    }
+
+    pub(super) fn gets(self, source: Source) -> bool {
+        source.home != self.home && self.gets_class(source.class)
+    }
+}
+
+/// The weight of each source, sorted. Nearly every subject has one source.
+#[derive(Debug)]
+pub(super) enum Sources {
+    One((Source, u32)),
+    Many(Vec<(Source, u32)>),
+}
+
+impl Sources {
+    pub(super) const NONE: Self = Self::Many(Vec::new());
+
+    fn weights(&self) -> &[(Source, u32)] {
+        match self {
+            Self::One(only) => std::slice::from_ref(only),
+            Self::Many(all) => all,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.weights().is_empty()
+    }
+
+    /// Changes a source's weight by `delta`, as far as a weight can. Returns the change.
+    pub(super) fn adjust(&mut self, source: Source, delta: i64) -> i64 {
+        let found = self.weights().binary_search_by_key(&source, |&(known, _)| known);
+        let before = found.ok().and_then(|at| self.weights().get(at)).map_or(0, |&(_, weight)| weight);
+        let weight = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
+        match (&mut *self, found) {
+            _ if weight == before => {}
+            (Self::One(_), Ok(_)) => *self = if weight == 0 { Self::NONE } else { Self::One((source, weight)) },
+            (Self::One(only), Err(at)) => {
+                let mut all = vec![*only];
+                all.insert(at, (source, weight));
+                *self = Self::Many(all);
+            }
+            (Self::Many(all), _) if all.is_empty() => *self = Self::One((source, weight)),
+            (Self::Many(all), Ok(at)) => drop(all.splice(at..=at, (weight > 0).then_some((source, weight)))),
+            (Self::Many(all), Err(at)) => all.insert(at, (source, weight)),
+        }
+        i64::from(weight) - i64::from(before)
+    }
+
+    /// Adds up the weights once, so that the weight for each of many receivers takes only a search.
+    pub(super) fn totals(&self) -> Totals<'_> {
+        let of_class = |class| self.weights().iter().filter(move |(source, _)| source.class == class);
+        let by_class = CLASSES.map(|class| (class, of_class(class).map(|&(_, weight)| u64::from(weight)).sum()));
+        Totals { weights: self.weights(), by_class }
+    }
+}
+
+pub(super) struct Totals<'a> {
+    weights: &'a [(Source, u32)],
+    by_class: [(Class, u64); CLASSES.len()],
+}
+
+impl Totals<'_> {
+    pub(super) fn weight_for(&self, receiver: Receiver) -> u64 {
+        let all: u64 = self.by_class.iter().filter(|(class, _)| receiver.gets_class(*class)).map(|(_, sum)| sum).sum();
+        let from_home = self.weights.iter().skip(self.weights.partition_point(|(it, _)| it.home < receiver.home));
+        let own = from_home.take_while(|(source, _)| source.home == receiver.home);
+        all - own.filter(|(it, _)| receiver.gets_class(it.class)).map(|&(_, weight)| u64::from(weight)).sum::<u64>()
+    }
+}
