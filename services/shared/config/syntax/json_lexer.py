@@ -16,6 +16,7 @@ from services.shared.config.syntax.scalars import read_scalar
 from services.shared.config.units import INT64_MAX
 
 _SPACES = re.compile(r"[ \t\r\n]*")
+_COLON = re.compile(r"[ \t\r\n]*:")
 # Python's encoder writes NaN and Infinity, which are recognized here in order to be rejected by name.
 _LEXEME = re.compile(
     r'[ \t\r\n]*+(?:(?P<string>"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+")'
@@ -84,7 +85,7 @@ def _string(cursor: Cursor, lexeme: str) -> Token:
     """Read a key or a string value. Its position is that of its first character, as in nats.conf."""
     column = cursor.column(cursor.pos + 1)
     token = read_scalar(cursor)._replace(column=column)
-    if cursor.skip(_SPACES) != ":":
+    if not _COLON.match(cursor.text, cursor.pos):
         return token
     return token._replace(kind=TokenKind.ESCAPED_KEY if "\\" in lexeme else TokenKind.KEY)
 

@@ -124,3 +124,9 @@ def test_json_values_in_a_conf_file() -> None:
     assert [warning[:42] for warning in read.file_warnings] == [f"{FILE}:3:14: an unquoted null is read a"]
     with pytest.raises(ConfigError, match="1:5: an unquoted null is read as text"):
         load("tls: null")
+
+
+def test_a_line_break_after_a_string_is_counted_once() -> None:
+    text = json.dumps({"authorization": {"user": "a", "password": "b"}, "bogus": 1}, indent=2)
+    with pytest.raises(ConfigError, match=f'{FILE}:6:4: unknown field "bogus"'):
+        load(text)
