@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from services.shared.config.errors import ConfigError
 from services.shared.config.syntax.digest import config_digest
 from services.shared.config.syntax.json_lexer import is_json_object
-from services.shared.config.syntax.parser import ConfigMap, Value, parse
+from services.shared.config.syntax.parser import parse
+from services.shared.config.syntax.values import ConfigMap, Value
 
 TOKENS = [
     "a",

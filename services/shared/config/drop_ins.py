@@ -11,7 +11,7 @@ from typing import Final
 
 from services.shared.config.errors import FileError, describe_os_error
 from services.shared.config.schema.merging import CUMULATIVE_BLOCKS
-from services.shared.config.syntax.parser import ConfigMap, Value
+from services.shared.config.syntax.values import ConfigMap, Value
 
 DIRECTORY_VARIABLE: Final = "NATSFLEET_CONFIG_DIR"
 
@@ -54,6 +54,6 @@ def _overlay_value(earlier: Value | None, later: Value) -> Value:
     if earlier is None or not isinstance(earlier.data, dict) or not isinstance(later.data, dict):
         return later
     entries = {key: _overlay_value(earlier.data.get(key), value) for key, value in later.data.items()}
-    merged = Value(earlier.data | entries, at=later.at)
+    merged = Value(earlier.data | entries, later.at)
     merged.referenced, merged.replaced = later.referenced, later.replaced
     return merged

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from types import TracebackType
 from typing import NamedTuple
 
 
@@ -74,13 +73,18 @@ class Diagnostics:
         """Record an error that prevents startup."""
         self._errors.append(f"{at}: {message}")
 
-    @contextmanager
-    def collecting(self) -> Iterator[None]:
-        """Record an OptionError that ends the block, so that the next entry is still checked."""
-        try:
-            yield
-        except OptionError as error:
+    def collecting(self) -> Diagnostics:
+        """In a `with` statement, record an OptionError that ends the block, so that the next entry is still checked."""
+        return self
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> bool:
+        if isinstance(error, OptionError):
             self.add_error(error.message, at=error.at)
+            return True
+        return False
 
     def warn(self, field: str, reason: str, *, at: Position) -> None:
         """Warn about a field that is accepted but misused."""

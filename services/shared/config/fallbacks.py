@@ -15,7 +15,8 @@ from services.shared.config.errors import ConfigError, InvalidOptionsError, Null
 from services.shared.config.schema.merging import merge_blocks
 from services.shared.config.syntax.digest import config_digest
 from services.shared.config.syntax.includes import ReadFile, read_text
-from services.shared.config.syntax.parser import ConfigMap, ParseNotes, find_replacements, is_same_data, parse
+from services.shared.config.syntax.parser import ParseNotes, find_replacements, is_same_data, parse
+from services.shared.config.syntax.values import ConfigMap
 
 NOT_AS_JSON: Final = "json"
 CLIENT_TOKEN: Final = "fleet.client_token"

@@ -114,6 +114,8 @@ class ServiceCycles:
 
     def check(self, position: int) -> str | None:
         """Follow every chain that starts at the import, and return an error if one loops."""
+        if not self._successors[position]:
+            return None
         start = self._imports[position]
         pending = [_Request(position, start.imported.subject, frozenset({_hop(start)}))]
         while pending:

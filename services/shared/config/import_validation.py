@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -85,7 +85,7 @@ def find_import_export_errors(accounts: Sequence[AccountOptions]) -> Iterator[st
     """Yield all errors in nats-server's order: exports before imports, streams before services."""
     known = {account.name: account for account in accounts}
     exports = AccountExports(known)
-    for name in known:
+    for name in (name for name, account in known.items() if account.stream_exports or account.service_exports):
         for kind, index in (("stream", exports.streams(name)), ("service", exports.services(name))):
             if index.is_too_complex:
                 yield f"The {kind} exports of account {quote(name)} have {TOO_MANY_LAYOUTS}"
@@ -153,7 +153,7 @@ class _ImportKind(Struct, Generic[ImportT], frozen=True, kw_only=True):
     allows_repeats: bool
 
 
-class _ImportedSubject(NamedTuple):
+class _ImportedSubject(Struct, frozen=True):
     importer: str
     exporter: str
     subject: str
@@ -163,6 +163,7 @@ def _invalid_imports(kind: _ImportKind[ImportT], known: _Accounts) -> Iterator[I
     """Validate imports in order, so that a cycle is reported for the import that closes it."""
     imports = [OwnedImport(account.name, imported) for account in known.values() for imported in kind.imports(account)]
     exports, cycles, accepted = AccountExports(known), kind.cycles(imports), set[_ImportedSubject]()
+    check_subjects = cache(kind.check_subjects)  # Thousands of accounts may have the same import.
     for position, owned in enumerate(imports):
         importer, imported = owned.importer, owned.imported
         if imported.account not in known:
@@ -172,7 +173,7 @@ def _invalid_imports(kind: _ImportKind[ImportT], known: _Accounts) -> Iterator[I
         name = _ImportedSubject(importer, imported.account, imported.subject)
         error: str | None = f"{kind.name} import not authorized"
         if is_valid_subject(name.subject) and exports.of_exporter(imported).allows(name.subject, importer=importer):
-            error = kind.check_subjects(imported) or cycles.check(position)
+            error = check_subjects(imported) or cycles.check(position)
         if error is None and name in accepted and not kind.allows_repeats:
             error = f"{kind.name} import already exists"
         if error is None:

@@ -17,6 +17,8 @@ def apply_fields(record: Record, fields: Fields) -> Record:
 
     A dotted name such as `log.debug` sets a field of a nested record.
     """
+    if "." not in "".join(fields):
+        return replace(record, **fields)
     flat: dict[str, Any] = {}
     nested: dict[str, Fields] = {}
     for name, value in fields.items():

@@ -17,6 +17,7 @@ from services.shared.config.load import ConfigFiles
 from services.shared.config.options.node import Options
 from services.shared.config.summary import ChangedFile, ConfigChanges, summarize
 from services.shared.config.tls_blocks import list_tls_blocks
+from services.shared.process.garbage import gc_paused
 from services.shared.telemetry.log_stream import LogTargetError
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult, RestartNeededError
@@ -59,6 +60,7 @@ class Reloader:
         self._log = log
         self._reload_config = reload_config
 
+    @gc_paused()
     def reload(self, *, wall_ns: int) -> ReloadResult:
         """Reload the configuration and reconfigure the log. After any exception, nothing has changed."""
         reloaded = self._reload_config(self.options)

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import OptionError, Position
+from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.accounts import AccountJetStream, AccountLimits, AccountOptions, AccountTrace
 from services.shared.config.options.authorization import UserOptions
@@ -26,7 +26,7 @@ from services.shared.config.schema.rules import (
     unknown_field_in,
 )
 from services.shared.config.schema.usage_limits import RATE_RULES, parse_user_usage
-from services.shared.config.syntax.parser import ConfigMap, Value
+from services.shared.config.syntax.values import ConfigMap, Value
 from services.shared.config.units import INT32_MAX
 from services.shared.identity.permissions import Permissions
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
@@ -98,7 +98,7 @@ def _parse_name_list(elements: list[Value]) -> tuple[AccountOptions, ...]:
     names: dict[str, None] = {}
     for element in elements:
         name = as_string(element)
-        _check_name(name, at=element.at)
+        _check_name(name, element)
         if name in names:
             raise OptionError(f"Duplicate Account Entry: {name}", at=element.at)
         names[name] = None
@@ -113,7 +113,7 @@ def _parse_account_map(block: ConfigMap, context: SchemaContext) -> tuple[Accoun
         with context.diagnostics.collecting():
             if not isinstance(value.data, dict):
                 raise OptionError("Expected map entries for accounts", at=value.at)
-            _check_name(name, at=value.at)
+            _check_name(name, value)
             parsed.append(_account(name, value.data, context))
     return tuple(parsed)
 
@@ -131,9 +131,9 @@ def _check_imports_exports(parsed: tuple[AccountOptions, ...], entry: Entry) -> 
         entry.context.diagnostics.add_error(error, at=entry.value.at)
 
 
-def _check_name(name: str, *, at: Position) -> None:
+def _check_name(name: str, value: Value) -> None:
     if name == GLOBAL_ACCOUNT:
-        raise OptionError(f"{quote(name)} is a Reserved Account", at=at)
+        raise OptionError(f"{quote(name)} is a Reserved Account", at=value.at)
 
 
 def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOptions:
@@ -159,7 +159,7 @@ def _users(entry: Entry) -> tuple[UserOptions, ...]:
     parsed = parse_users(entry)
     if parsed and entry.context.single_identity:
         raise entry.error(f"Can not have a {entry.context.single_identity} and accounts")
-    register_users(parsed, at=entry.value.at, context=entry.context)
+    register_users(parsed, entry)
     return parsed
 
 

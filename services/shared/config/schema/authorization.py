@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import OptionError, Position
+from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.authorization import (
     AuthorizationOptions,
@@ -37,7 +37,7 @@ from services.shared.config.schema.rules import (
     table,
 )
 from services.shared.config.schema.usage_limits import parse_user_usage
-from services.shared.config.syntax.parser import Value
+from services.shared.config.syntax.values import Value
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.quote import quote
@@ -45,6 +45,7 @@ from services.shared.wire.quote import quote
 CONNECTION_TYPES: Final = frozenset(
     ("STANDARD", "WEBSOCKET", "LEAFNODE", "LEAFNODE_WS", "MQTT", "MQTT_WS", "IN_PROCESS")
 )
+_NO_USER: Final = UserOptions()
 
 
 def parse_proxies(entry: Entry) -> ProxiesOptions:
@@ -133,7 +134,7 @@ def parse_authorization(entry: Entry) -> AuthorizationOptions:
         raise entry.error("Can not have a token and a users array")
     if options.user or options.token:
         entry.context.single_identity = "single user/pass" if options.user else "token"
-    register_users(options.users, at=entry.value.at, context=entry.context)
+    register_users(options.users, entry)
     return replace(options, users=with_default_permissions(options.users, options.permissions))
 
 
@@ -150,12 +151,13 @@ def parse_users(entry: Entry) -> tuple[UserOptions, ...]:
     return tuple(parsed)
 
 
-def register_users(parsed: tuple[UserOptions, ...], *, at: Position, context: SchemaContext) -> None:
-    """Record usernames and nkeys, rejecting duplicates."""
+def register_users(parsed: tuple[UserOptions, ...], entry: Entry) -> None:
+    """Record the usernames and nkeys of an entry, rejecting duplicates."""
+    context = entry.context
     for user in parsed:
         kind, name, seen = ("nkey", user.nkey, context.nkeys) if user.nkey else ("user", user.user, context.users)
         if name in seen:
-            raise OptionError(f"Duplicate {kind} {quote(name)} detected", at=at)
+            raise entry.error(f"Duplicate {kind} {quote(name)} detected")
         seen.add(name)
 
 
@@ -171,19 +173,20 @@ def _user(element: Value, context: SchemaContext) -> UserOptions | None:
     if not isinstance(element.data, dict):
         raise OptionError(f"Expected user entry to be a map/struct, got {format_value(element.data)}", at=element.at)
     errors_before = context.diagnostics.error_count
-    user = apply_fields(UserOptions(), read_block(element.data, _USER_RULES, context))
+    user = apply_fields(_NO_USER, read_block(element.data, _USER_RULES, context))
     if context.diagnostics.error_count > errors_before:
         return user if user.user or user.nkey else None
-    at = last_position(element.data, element.at)
-    if not user.user and not user.nkey:
-        raise OptionError("User entry requires a user", at=at)
-    if not user.nkey:
-        return user
-    if not is_public(user.nkey, KeyKind.USER):
-        raise OptionError("Not a valid public nkey for a user", at=at)
-    if user.user or user.password:
-        raise OptionError("Nkey users do not take usernames or passwords", at=at)
+    if (problem := _find_identity_problem(user)) is not None:
+        raise OptionError(problem, at=last_position(element.data, element.at))
     return user
+
+
+def _find_identity_problem(user: UserOptions) -> str | None:
+    if not user.nkey:
+        return None if user.user else "User entry requires a user"
+    if not is_public(user.nkey, KeyKind.USER):
+        return "Not a valid public nkey for a user"
+    return "Nkey users do not take usernames or passwords" if user.user or user.password else None
 
 
 def _connection_types(entry: Entry) -> tuple[str, ...]:

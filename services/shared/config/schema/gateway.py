@@ -23,7 +23,7 @@ from services.shared.config.schema.rules import (
     table,
     write_timeout,
 )
-from services.shared.config.syntax.parser import Value
+from services.shared.config.syntax.values import Value
 from services.shared.config.urls import parse_gateway_url, redact_url
 
 

@@ -35,7 +35,7 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.syntax.parser import ConfigMap, Value
+from services.shared.config.syntax.values import ConfigMap, Value
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.subjects.tokens import has_wildcard
 from services.shared.subjects.transform import number_wildcards

@@ -41,7 +41,7 @@ from services.shared.config.schema.rules import (
     write_timeout,
 )
 from services.shared.config.schema.unsupported import reject_unknown
-from services.shared.config.syntax.parser import Value
+from services.shared.config.syntax.values import Value
 from services.shared.config.units import seconds_to_ns
 from services.shared.config.urls import parse_leaf_url, redact_url
 from services.shared.wire.quote import quote

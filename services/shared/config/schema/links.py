@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from services.shared.config.errors import OptionError
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.schema.rules import Entry, as_list, as_map, as_string, integer
-from services.shared.config.syntax.parser import Value
+from services.shared.config.syntax.values import Value
 
 _ONLY_FOR_CLIENTS: Final = {
     "users": "allow multiple users",

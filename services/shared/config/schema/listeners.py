@@ -120,15 +120,15 @@ def _max_ack_pending(entry: Entry) -> int:
 
 
 def _ack_wait(entry: Entry) -> int:
-    return duration(entry._replace(key="ack_wait"))
+    return duration(Entry("ack_wait", entry.value, entry.context))
 
 
 def _js_api_timeout(entry: Entry) -> int:
-    return duration(entry._replace(key="js_api_timeout"))
+    return duration(Entry("js_api_timeout", entry.value, entry.context))
 
 
 def _inactive_threshold(entry: Entry) -> int:
-    return duration(entry._replace(key="consumer_inactive_threshold"))
+    return duration(Entry("consumer_inactive_threshold", entry.value, entry.context))
 
 
 def _consumer_replicas(entry: Entry) -> Fields:

@@ -18,7 +18,7 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field_in,
 )
-from services.shared.config.syntax.parser import Value
+from services.shared.config.syntax.values import Value
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.subjects.transform import WEIGHT_MAX, find_mapping_error, find_transform_error
 from services.shared.wire.quote import quote

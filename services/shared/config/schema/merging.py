@@ -12,7 +12,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from services.shared.config.options.node import FleetOptions
-from services.shared.config.syntax.parser import ConfigMap, Value, is_same_data
+from services.shared.config.syntax.parser import is_same_data
+from services.shared.config.syntax.values import ConfigMap, Value
 from services.shared.wire.quote import quote
 
 # Accounts come first, because the other blocks refer to them.
@@ -72,7 +73,7 @@ def _merge_spellings(merged: MergedConfig, names: tuple[str, ...], *, reason: st
         del merged.config[block.key]
         for key, value in _definitions(block.value):
             groups.setdefault(key, []).append(value)
-    combined = Value({key: _last_of(values) for key, values in groups.items()}, at=last.value.at)
+    combined = Value({key: _last_of(values) for key, values in groups.items()}, last.value.at)
     combined.replaced = [replaced for block in blocks for replaced in block.value.replaced or ()]
     merged.config[last.key] = combined
 
@@ -82,7 +83,7 @@ def _merge_fleet(merged: MergedConfig, left_out: Mapping[str, str]) -> None:
     if not spellings:
         return
     last = next(reversed(spellings.values()))
-    key, fleet = _merge_deeply(_definitions(Value(spellings, at=last.at)))
+    key, fleet = _merge_deeply(_definitions(Value(spellings, last.at)))
     if not isinstance(fleet.data, dict) or not isinstance(last.data, dict):
         return
     own: dict[str, ConfigMap] = {}
@@ -142,6 +143,6 @@ def _group_by_key(definitions: Iterable[_Definition]) -> Iterable[list[_Definiti
 def _last_of(values: list[Value]) -> Value:
     """Return a copy of the last value that records the others as replaced."""
     *replaced, last = values
-    result = Value(last.data, at=last.at)
+    result = Value(last.data, last.at)
     result.referenced, result.replaced = last.referenced, replaced
     return result

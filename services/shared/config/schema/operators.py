@@ -25,7 +25,7 @@ from services.shared.config.schema.rules import (
     table,
     warn_replaced,
 )
-from services.shared.config.syntax.parser import Value
+from services.shared.config.syntax.values import Value
 from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError, ClaimsRuleError
 from services.shared.identity.jwt_validation import Claims, extract_jwt, get_claim, get_strings, verify_jwt

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from services.shared.config.errors import OptionError
@@ -16,7 +17,7 @@ from services.shared.config.schema.rules import (
     unknown_field_in,
     warn_replaced,
 )
-from services.shared.config.syntax.parser import ConfigMap, Value
+from services.shared.config.syntax.values import ConfigMap, Value
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.identity.permissions import (
     RESPONSES_EXPIRES_NS_DEFAULT,
@@ -29,13 +30,17 @@ from services.shared.subjects.permission_entries import find_entry_error
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.quote import quote
 
+SIMPLE_SUBJECT: Final = re.compile(r"(?:[^.> \t\n\r\f]+\.){0,15}[^. \t\n\r\f]+")
+"""Matches most valid entries, and no invalid one."""
+_UNRESTRICTED: Final = Permissions()
+
 
 def parse_permissions(entry: Entry) -> Permissions:
     """Parse a `permissions` block. A missing or empty publish or subscribe block allows everything."""
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"Expected permissions to be a map/struct, got {format_value(entry.value.data)}")
     fields = read_block(entry.value.data, _RULES, entry.context, unknown=_unknown)
-    return apply_fields(Permissions(), fields)
+    return apply_fields(_UNRESTRICTED, fields)
 
 
 def parse_subjects(entry: Entry) -> tuple[str, ...]:
@@ -79,11 +84,10 @@ def _direction(entry: Entry, *, queues: bool) -> SubjectPermission | None:
 
 def _subjects(value: Value, *, queues: bool) -> tuple[str, ...]:
     """Parse one or more subjects. If `queues` is set, `subject queue` entries are also accepted."""
-    match value.data:
-        case str():
-            return (_subject(value.data, value, queues=queues),)
-        case list():
-            return tuple(_element(element, value, queues=queues) for element in value.data)
+    if isinstance(value.data, str):
+        return (_subject(value.data, value, queues=queues),)
+    if isinstance(value.data, list):
+        return tuple([_element(element, value, queues=queues) for element in value.data])
     raise OptionError(
         f"Expected subject permissions to be a subject, or array of subjects, got {go_type(value.data)}", at=value.at
     )
@@ -96,6 +100,8 @@ def _element(element: Value, array: Value, *, queues: bool) -> str:
 
 
 def _subject(text: str, value: Value, *, queues: bool) -> str:
+    if SIMPLE_SUBJECT.fullmatch(text):
+        return text
     if queues and not is_valid_subject(text) and len(parts := text.split()) == 2:
         text = " ".join(parts)
     if (error := find_entry_error(text, queues=queues)) is not None:

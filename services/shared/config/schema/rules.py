@@ -10,10 +10,13 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from services.shared.config.errors import Diagnostics, OptionError, Position
 from services.shared.config.nested_fields import Fields, Record, apply_fields
 from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value, describe_replacement, is_same_data
+from services.shared.config.syntax.parser import describe_replacement, is_same_data
+from services.shared.config.syntax.values import ConfigMap, Data, Date, Value
 from services.shared.config.units import (
     INT32_MAX,
     SECOND,
@@ -45,7 +48,7 @@ class SchemaContext:
         self.replacements: list[str] = []  # Warnings about options that another spelling or option overrides.
 
 
-class Entry(NamedTuple):
+class Entry(Struct, frozen=True):
     """A key, in its original case, and its value."""
 
     key: str
@@ -60,7 +63,7 @@ class Entry(NamedTuple):
 Converter = Callable[[Entry], object]
 
 
-class Rule(NamedTuple):
+class Rule(Struct, frozen=True):
     """The target field and converter for an option."""
 
     field: str
@@ -100,7 +103,7 @@ def read_block(
     origins: dict[str, Entry] = {}
     for key, value in block.items():
         entry = Entry(key, value, context)
-        rule = rules.get(key.lower())
+        rule = rules.get(key) or rules.get(key.lower())
         try:
             if rule is None:
                 unknown(entry)
@@ -108,6 +111,9 @@ def read_block(
             converted = rule.convert(entry)
         except OptionError as error:
             context.diagnostics.add_error(error.message, at=error.at)
+            continue
+        if (field := rule.field) not in origins and field != _MULTIPLE_FIELDS:
+            fields[field], origins[field] = converted, entry
             continue
         settings = (
             converted if rule.field == _MULTIPLE_FIELDS and isinstance(converted, dict) else {rule.field: converted}

@@ -31,7 +31,7 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.schema.unsupported import ignored, parse_feature_flags
 from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.syntax.parser import ConfigMap
+from services.shared.config.syntax.values import ConfigMap
 from services.shared.config.units import SECOND, DurationError, parse_duration_ns
 from services.shared.wire.times import format_go_duration
 

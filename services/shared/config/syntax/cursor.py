@@ -7,10 +7,12 @@ The input contains no NUL, so NUL marks its end.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from enum import Enum
 from typing import Final, NamedTuple
 
 from services.shared.config.errors import ParseError
+from services.shared.config.syntax.values import Value, byte_length
 
 END_OF_TEXT: Final = "\0"
 _COMMENT = re.compile(r"[^\r\n]*")
@@ -34,16 +36,29 @@ class TokenKind(Enum):
     MAP_END = "map end"
     ARRAY_START = "array start"
     ARRAY_END = "array end"
+    BLOCK = "block"  # A whole map or array.
     END = "end"
 
 
+class Block(NamedTuple):
+    """A whole map or array, and the index after its closing bracket."""
+
+    value: Value
+    end: int
+
+
+ReadBlock = Callable[[int, int], Block | None]
+"""Is given the index of an opening bracket and the number of blocks around it. None leaves the block to the lexer."""
+
+
 class Token(NamedTuple):
-    """A token's unescaped text and source position."""
+    """A token's unescaped text and source position. Only a BLOCK has a `value`."""
 
     kind: TokenKind
     text: str
     line: int
     column: int
+    value: Value | None = None
 
 
 class Cursor:
@@ -110,6 +125,13 @@ class Cursor:
         """Create a token at the current position."""
         return Token(kind, text, self._line, self.column(self.pos))
 
+    def block_token(self, read_block: ReadBlock | None, *, depth: int) -> Token | None:
+        """Skip the block that starts here and return it as one token, if `read_block` can read it."""
+        if read_block is None or (block := read_block(self.pos, depth)) is None:
+            return None
+        self.advance(block.end)
+        return Token(TokenKind.BLOCK, "", self._line, self.column(self.pos), block.value)
+
     def slice_token(self, kind: TokenKind, text: str, *, start: int, end: int, after: int = 0) -> Token:
         """Create a token for the source range `start:end`, and advance to `end` or `after`.
 
@@ -123,8 +145,3 @@ class Cursor:
         if after > end:
             self.advance(after)
         return token
-
-
-def byte_length(text: str) -> int:
-    """Return the UTF-8 length of `text`, including surrogate-escaped bytes."""
-    return len(text) if text.isascii() else len(text.encode("utf-8", "surrogateescape"))

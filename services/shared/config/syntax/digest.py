@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from services.shared.config.syntax.parser import ConfigMap, Data, Date
+import msgspec
+
+from services.shared.config.syntax.values import ConfigMap, Data, Date
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,10 +20,39 @@ def config_digest(config: ConfigMap) -> str:
     """Return `sha256:` followed by 64 hex digits."""
     from hashlib import sha256  # Imported lazily because it loads OpenSSL.
 
+    try:
+        encoded = encode_unicode(config)
+    except UnicodeEncodeError:
+        encoded = encode_any(config)
+    return f"sha256:{sha256(encoded).hexdigest()}"
+
+
+def encode_unicode(config: ConfigMap) -> bytes:
+    """Like `encode_any`, but several times faster. Raise UnicodeEncodeError if a string is not valid UTF-8."""
+    encoded = msgspec.json.encode(_without_positions(config), order="sorted")
+    for char in _HTML_UNSAFE:
+        encoded = encoded.replace(char.encode(), _ESCAPES[ord(char)].encode())
+    return encoded + b"\n"
+
+
+def _without_positions(data: Data) -> object:
+    if isinstance(data, dict):
+        entries = {}
+        for key, value in data.items():
+            entries[key] = inner if isinstance(inner := value.data, str) else _without_positions(inner)
+        return entries
+    if isinstance(data, list):
+        return [inner if isinstance(inner := value.data, str) else _without_positions(inner) for value in data]
+    if isinstance(data, float):
+        return msgspec.Raw(_go_float(data))
+    return data.text if isinstance(data, Date) else data
+
+
+def encode_any(config: ConfigMap) -> bytes:
+    """Return the text from which the digest is made."""
     parts: list[str] = []
     _encode(config, parts.append)
-    text = "".join(parts) + "\n"
-    return f"sha256:{sha256(text.encode('utf-8')).hexdigest()}"
+    return "".join((*parts, "\n")).encode()
 
 
 def _encode(data: Data, emit: Callable[[str], None]) -> None:
@@ -65,12 +96,13 @@ def _go_string(text: str) -> str:
 
 
 def _escapes() -> dict[int, str]:
-    escapes = {code: f"\\u{code:04x}" for code in (*range(0x20), *map(ord, "<>&\u2028\u2029"))}
+    escapes = {code: f"\\u{code:04x}" for code in (*range(0x20), *map(ord, _HTML_UNSAFE))}
     # Invalid UTF-8 bytes become the replacement character.
     escapes |= dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")
     return escapes | {ord(char): short for char, short in _SHORT.items()}
 
 
+_HTML_UNSAFE: Final = "<>&\u2028\u2029"
 _SHORT: Final = {'"': '\\"', "\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 _SPECIAL: Final = frozenset('"\\<>&')
 _ESCAPES: Final = _escapes()

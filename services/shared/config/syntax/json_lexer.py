@@ -10,21 +10,23 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from services.shared.config.syntax.cursor import Cursor, Token, TokenKind
-from services.shared.config.syntax.lexer import NESTING_MAX
+from services.shared.config.syntax.cursor import Cursor, ReadBlock, Token, TokenKind
 from services.shared.config.syntax.scalars import read_scalar
+from services.shared.config.syntax.values import NESTING_MAX
 from services.shared.config.units import INT64_MAX
 
 _SPACES = re.compile(r"[ \t\r\n]*")
 _COLON = re.compile(r"[ \t\r\n]*:")
+_STRING: Final = r'"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+"'
 # Python's encoder writes NaN and Infinity, which are recognized here in order to be rejected by name.
-_LEXEME = re.compile(
-    r'[ \t\r\n]*+(?:(?P<string>"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+")'
-    r"|(?P<scalar>-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?|true|false|null|NaN|-?Infinity)"
-    r"|(?P<mark>[{}\[\]:,]))"
-)
-_CLOSING: Final = {"{": "}", "[": "]"}
-_VALUE_STARTS: Final = ("string", "scalar", "{", "[")
+_SCALAR: Final = r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?|true|false|null|NaN|-?Infinity"
+_LEXEME = re.compile(rf"[ \t\r\n]*+(?:(?P<string>{_STRING})|(?P<scalar>{_SCALAR})|[{{}}\[\]:,])")
+# In the outline of a text, a quote stands for a string, and `0` for any other value. An invalid string takes the rest
+# of the text with it, and so the last brace.
+_STRINGS = re.compile(rf'"(?:{_STRING[1:]}|(?s:.*))')
+_SCALARS = re.compile(rf"(?=[-0-9tfnNI])(?:{_SCALAR})")
+_INNERMOST_BLOCKS = re.compile(r'\{(?:":["0](?:,":["0])*)?\}|\[(?:["0](?:,["0])*)?\]')
+_WITHOUT_SPACES: Final = dict.fromkeys(b" \t\r\n")
 _KINDS: Final = {
     "{": TokenKind.MAP_START,
     "}": TokenKind.MAP_END,
@@ -38,32 +40,17 @@ _KINDS: Final = {
 
 def is_json_object(text: str) -> bool:
     """Return whether `text` is exactly one JSON object, nested no deeper than `NESTING_MAX`."""
-    closing: list[str] = []
-    allowed: tuple[str, ...] = ("{",)
-    is_key, pos = False, 0
-    while match := _LEXEME.match(text, pos):
-        symbol, pos = match["mark"] or match.lastgroup, match.end()
-        if symbol not in allowed or len(closing) > NESTING_MAX:
-            return False
-        if symbol in _CLOSING:
-            closing.append(_CLOSING[symbol])
-        if symbol in ("{", "[", ","):
-            is_key = closing[-1] == "}"
-            allowed = (("string",) if is_key else _VALUE_STARTS) + (() if symbol == "," else (closing[-1],))
-        elif symbol == ":":
-            is_key, allowed = False, _VALUE_STARTS
-        elif symbol == "string" and is_key:
-            allowed = (":",)
-        else:
-            if symbol == closing[-1]:
-                closing.pop()
-            if not closing:
-                return _SPACES.fullmatch(text, pos) is not None
-            allowed = (",", closing[-1])
-    return False
+    outline = _SCALARS.sub("0", _STRINGS.sub('"', text)).translate(_WITHOUT_SPACES)
+    if not outline.startswith("{"):
+        return False
+    for _ in range(NESTING_MAX):
+        outline, count = _INNERMOST_BLOCKS.subn("0", outline)
+        if not count:
+            break
+    return outline == "0"
 
 
-def json_tokens(text: str) -> Iterator[Token]:
+def json_tokens(text: str, read_block: ReadBlock | None = None) -> Iterator[Token]:
     """Yield the tokens between the outer braces, then END. `text` must satisfy `is_json_object`."""
     cursor = Cursor(text)
     cursor.advance(text.index("{") + 1)
@@ -71,6 +58,11 @@ def json_tokens(text: str) -> Iterator[Token]:
     while match := _LEXEME.match(text, cursor.pos, end):
         lexeme = match[0].lstrip()
         cursor.advance(match.end() - len(lexeme))
+        if lexeme in ("{", "[") and (
+            block := cursor.block_token(read_block, depth=0)
+        ):  # The depth is known to be valid.
+            yield block
+            continue
         if match["string"]:
             yield _string(cursor, lexeme)
         elif lexeme in _KINDS:

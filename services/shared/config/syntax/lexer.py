@@ -14,10 +14,9 @@ from enum import Enum
 from typing import Final
 
 from services.shared.config.errors import ParseError
-from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind
+from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, ReadBlock, Token, TokenKind
 from services.shared.config.syntax.scalars import read_scalar
-
-NESTING_MAX: Final = 100
+from services.shared.config.syntax.values import NESTING_MAX
 
 # Whitespace as defined by Go; Python's \s matches four more control characters. Characters beyond Latin-1 are kept out
 # of the regexes because compiling them takes longer than lexing most files.
@@ -50,7 +49,8 @@ class _Context(Enum):
 class Lexer:
     """A state machine lexer. Each state reads at most one token and sets the next state."""
 
-    def __init__(self, text: str, *, has_json_escapes: bool = True) -> None:
+    def __init__(self, text: str, *, has_json_escapes: bool = True, read_block: ReadBlock | None = None) -> None:
+        self._read_block = read_block
         self._cursor = Cursor(text, has_json_escapes=has_json_escapes)
         self._contexts: list[_Context] = [_Context.TOP]
         self._state: Callable[[], Token | None] = self._pair_start
@@ -61,12 +61,17 @@ class Lexer:
         if END_OF_TEXT in cursor.text:
             cursor.advance(cursor.text.index(END_OF_TEXT))
             raise cursor.error("Unexpected NUL byte.")
-        while True:
-            token = self._state()
-            if token is not None:
-                yield token
-                if token.kind is TokenKind.END:
-                    return
+        try:
+            while True:
+                token = self._state()
+                if token is not None:
+                    yield token
+                    if token.kind is TokenKind.END:
+                        return
+        finally:
+            del (
+                self._state
+            )  # It refers to this lexer, which would keep the text and the tree until a garbage collection.
 
     @property
     def _context(self) -> _Context:
@@ -226,6 +231,8 @@ class Lexer:
     def _value(self) -> Token | None:
         char = self._cursor.skip(_BLANKS)
         self._state = self._value_end
+        if char in "[{" and (block := self._cursor.block_token(self._read_block, depth=len(self._contexts) - 1)):
+            return block
         if char == "[":
             return self._open(TokenKind.ARRAY_START, _Context.ARRAY, self._array_start)
         if char == "{":

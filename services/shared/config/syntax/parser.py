@@ -10,20 +10,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from functools import partial
 from itertools import count
 from typing import Final
 
 from services.shared.config.errors import ConfigError, NullSecretError, ParseError, Position
-from services.shared.config.syntax.cursor import Token, TokenKind
+from services.shared.config.syntax.cursor import ReadBlock, Token, TokenKind
 from services.shared.config.syntax.includes import IncludeStack, ReadFile, read_text, resolve
 from services.shared.config.syntax.lexer import Lexer
+from services.shared.config.syntax.values import BCRYPT_PREFIX, TRUE_WORDS, VALUES_MAX, ConfigMap, Data, Date, Value
 from services.shared.config.units import parse_integer
 from services.shared.wire.quote import quote
 
-VALUES_MAX: Final = 5_000_000
-_BCRYPT: Final = "2a$"
+LARGE_TEXT_CHARS: Final = 4096
+"""The lexer has read a shorter text before `plain_blocks` would be imported."""
 _ENVIRONMENT_KEY: Final = "pk"
-_TRUE: Final = frozenset(("true", "on", "yes"))
 _EXACT_FLOAT_MAX: Final = 2**53
 _STARTS_LIKE_JSON = re.compile(r'[ \t\r\n]*\{[ \t\r\n]*"')
 _VARIABLE_REFERENCE = re.compile(r"\$\{?[A-Z_][A-Z0-9_]*\}?")
@@ -46,38 +47,11 @@ _NEVER_NULL: Final = frozenset(
 _LOGIN_SECRETS: Final = frozenset(("password", "pass", "alternate_password", "token", "client_token"))
 
 
-class Date:
-    """A UTC timestamp such as `2026-01-31T12:00:00Z`. Kept as a string because no option accepts one."""
-
-    __slots__ = ("text",)
-
-    def __init__(self, text: str) -> None:
-        self.text = text
-
-
-ConfigMap = dict[str, "Value"]
-Data = bool | int | float | str | Date | list["Value"] | ConfigMap
-
-
-class Value:
-    """A value and its source position. `referenced` is set if it was used as a variable.
-
-    In a map, `replaced` holds the earlier values of the same key, and `order` increases from one definition to the next.
-    """
-
-    __slots__ = ("at", "data", "order", "referenced", "replaced", "size")
-
-    def __init__(self, data: Data, *, at: Position, size: int = 1) -> None:
-        self.data = data
-        self.at = at
-        self.size = size
-        self.referenced = False
-        self.replaced: list[Value] | None = None
-        self.order = 0
-
-
 class ParseNotes:
-    """What the parser noticed, also if it then failed. `has_json` is set if any file was read as JSON."""
+    """What the parser noticed, also if it then failed.
+
+    `has_json` is set if a file was read as JSON, and nats-server may therefore read the configuration differently.
+    """
 
     def __init__(self) -> None:
         self.warnings: list[str] = []
@@ -98,7 +72,7 @@ def parse(
     `as_nats_server` turns off everything that was added for JSON.
     """
     session = _Session(environ, read_file, IncludeStack(file), notes or ParseNotes(), as_nats_server=as_nats_server)
-    return _Parser(file=file, session=session).run(text)
+    return _Parser(file=file, session=session).run(text, is_main_file=True)
 
 
 class _Session:
@@ -142,9 +116,30 @@ class _Parser:
         self._root: ConfigMap = {}
         self._frames = [_Frame(self._root)]
 
-    def run(self, text: str) -> ConfigMap:
+    def run(self, text: str, *, is_main_file: bool = False) -> ConfigMap:
+        session = self._session
+        is_json = not session.as_nats_server and _is_json(text)
+        read_block = self._block_reader(text, is_json=is_json)
+        if not is_json:
+            return self._read(Lexer(text, has_json_escapes=not session.as_nats_server, read_block=read_block).tokens())
+        if is_main_file and read_block is not None and (block := read_block(text.index("{"), 0)):
+            assert isinstance(block.value.data, dict)
+            return block.value.data  # Plain JSON means the same in both syntaxes.
+        from services.shared.config.syntax.json_lexer import json_tokens
+
+        session.notes.has_json = True
+        return self._read(json_tokens(text, read_block))
+
+    def _block_reader(self, text: str, *, is_json: bool) -> ReadBlock | None:
+        if len(text) < LARGE_TEXT_CHARS:
+            return None
+        from services.shared.config.syntax.plain_blocks import PlainBlocks
+
+        return PlainBlocks(text, file=self._file, is_json=is_json, find_variable=partial(_find, self._frames)).read
+
+    def _read(self, tokens: Iterator[Token]) -> ConfigMap:
         previous: Token | None = None
-        for token in self._tokens(text):
+        for token in tokens:
             if token.kind is TokenKind.END:
                 # Tolerate a stray trailing `}`, which some generated files have.
                 if previous is not None and previous.kind is TokenKind.KEY and previous.text != "}":
@@ -153,19 +148,6 @@ class _Parser:
             self._handle_token(token)
             previous = token
         return self._root
-
-    def _tokens(self, text: str) -> Iterator[Token]:
-        session = self._session
-        if not session.as_nats_server and _STARTS_LIKE_JSON.match(text):
-            from services.shared.config.syntax.json_lexer import (  # Lazy import: rarely used.
-                is_json_object,
-                json_tokens,
-            )
-
-            if is_json_object(text):
-                session.notes.has_json = True
-                return json_tokens(text)
-        return Lexer(text, has_json_escapes=not session.as_nats_server).tokens()
 
     def _handle_token(self, token: Token) -> None:
         frame = self._frames[-1]
@@ -178,23 +160,27 @@ class _Parser:
                 self._warn(
                     token, "an unquoted null is read as text; remove the option to leave it unset, or add quotes"
                 )
-                self._add_value(Value(token.text, at=self._position(token)))
+                self._add_value(Value(token.text, self._position(token)))
             case TokenKind.FLOAT if not self._session.as_nats_server:
-                self._add_value(Value(_whole_as_integer(_parse_float(token.text)), at=self._position(token)))
+                self._add_value(Value(_whole_as_integer(_parse_float(token.text)), self._position(token)))
             case TokenKind.MAP_START:
                 self._frames.append(_Frame({}))
             case TokenKind.ARRAY_START:
                 self._frames.append(_Frame([]))
             case TokenKind.MAP_END | TokenKind.ARRAY_END:
                 self._frames.pop()
-                self._check_account_name(frame)
-                self._add_value(Value(frame.data, at=self._position(token), size=frame.size))
+                self._check_account_name(frame.data)
+                self._add_value(Value(frame.data, self._position(token), size=frame.size))
+            case TokenKind.BLOCK:
+                assert token.value is not None
+                self._check_account_name(token.value.data)
+                self._add_value(token.value)
             case TokenKind.INCLUDE:
                 self._include(token)
             case TokenKind.VARIABLE:
                 self._add_value(self._variable(token))
             case _:
-                self._add_value(Value(_scalar(token), at=self._position(token)))
+                self._add_value(Value(_scalar(token), self._position(token)))
 
     def _key(self, token: Token) -> None:
         frame = self._frames[-1]
@@ -212,10 +198,10 @@ class _Parser:
             kind = NullSecretError if frame.key.lower() in _LOGIN_SECRETS else ParseError
             raise kind(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
 
-    def _check_account_name(self, block: _Frame) -> None:
+    def _check_account_name(self, block: Data) -> None:
         """Streams are stored under their account's name, in which nats-server and earlier releases keep the escapes."""
         parent = self._frames[-1]
-        if parent.is_key_escaped and isinstance(block.data, dict) and "jetstream" in map(str.lower, block.data):
+        if parent.is_key_escaped and isinstance(block, dict) and "jetstream" in map(str.lower, block):
             raise ParseError(
                 f"{parent.key_at}: the name of an account with JetStream must be written without escapes, "
                 f"as {quote(parent.key)}"
@@ -235,7 +221,7 @@ class _Parser:
         if isinstance(frame.data, list):
             frame.data.append(value)
         else:
-            value.at = frame.key_at
+            value.place = frame.key_at
             value.order = value.order or next(self._session.order)  # An included value already has its place.
             if (previous := frame.data.get(frame.key)) is not None:
                 replaced, previous.replaced = previous.replaced or [], None
@@ -246,15 +232,13 @@ class _Parser:
     def _variable(self, token: Token) -> Value:
         """Resolve a variable reference to a new `Value`."""
         name, at = token.text, self._position(token)
-        if name.startswith(_BCRYPT):
-            return Value(f"${name}", at=at)
-        for frame in reversed(self._frames):
-            found = frame.data.get(name) if isinstance(frame.data, dict) else None
-            if found is not None:
-                found.referenced = True
-                return Value(found.data, at=at, size=found.size)
+        if name.startswith(BCRYPT_PREFIX):
+            return Value(f"${name}", at)
+        if (found := _find(self._frames, name)) is not None:
+            found.referenced = True
+            return Value(found.data, at, size=found.size)
         if self._frames[-1].key.lower() in _LOGIN_SECRETS and name in self._session.environ:
-            return Value(self._secret_from_environment(token), at=at)
+            return Value(self._secret_from_environment(token), at)
         try:
             found = self._from_environment(name)
         except ConfigError as error:
@@ -263,7 +247,7 @@ class _Parser:
             ) from error
         if found is None:
             raise ParseError(f"variable reference for '{name}' on line {token.line} can not be found")
-        return Value(found.data, at=at, size=found.size)
+        return Value(found.data, at, size=found.size)
 
     def _secret_from_environment(self, token: Token) -> str:
         """Read a token or password as a string of this syntax if it is one, and otherwise as it is written."""
@@ -319,6 +303,22 @@ class _Parser:
             session.includes.leave()
 
 
+def _is_json(text: str) -> bool:
+    if not _STARTS_LIKE_JSON.match(text):
+        return False
+    from services.shared.config.syntax.json_lexer import is_json_object  # Lazy import: rarely used.
+
+    return is_json_object(text)
+
+
+def _find(frames: list[_Frame], name: str) -> Value | None:
+    """Return the definition of a variable in the innermost open map that has one."""
+    for frame in reversed(frames):
+        if isinstance(frame.data, dict) and name in frame.data:
+            return frame.data[name]
+    return None
+
+
 def _scalar(token: Token) -> Data:
     match token.kind:
         case TokenKind.STRING:
@@ -326,7 +326,7 @@ def _scalar(token: Token) -> Data:
         case TokenKind.INTEGER:
             return parse_integer(token.text)
         case TokenKind.BOOLEAN:
-            return token.text.lower() in _TRUE
+            return token.text.lower() in TRUE_WORDS
         case TokenKind.FLOAT:
             return _parse_float(token.text)
         case TokenKind.DATE:
@@ -382,22 +382,32 @@ def describe_replacement(key: str, value: Value, replaced: Value) -> str:
     return f"{value.at}: {quote(key)} replaces {what} at {replaced.at}"
 
 
-def find_replacements(config: ConfigMap) -> Iterator[str]:
-    """Yield a warning for each value, at any depth, that is lost because its key is repeated."""
-    return _search(config, set())
+def find_replacements(config: ConfigMap) -> list[str]:
+    """Return a warning for each value, at any depth, that is lost because its key is repeated."""
+    warnings: list[str] = []
+    visited: set[int] = set()
+
+    def search(data: Data) -> None:
+        if id(data) in visited:
+            return
+        visited.add(id(data))  # A variable shares its data with every reference to it.
+        if isinstance(data, dict):
+            for key, value in data.items():
+                if value.replaced:
+                    warnings.extend(_describe_losses(key, value))
+                if not isinstance(value.data, str):
+                    search(value.data)
+        elif isinstance(data, list):
+            for element in data:
+                if not isinstance(element.data, str):
+                    search(element.data)
+
+    search(config)
+    return warnings
 
 
-def _search(data: Data, visited: set[int]) -> Iterator[str]:
-    if not isinstance(data, dict | list) or id(data) in visited:
-        return
-    visited.add(id(data))  # A variable shares its data with every reference to it.
-    if isinstance(data, list):
-        for element in data:
-            yield from _search(element.data, visited)
-        return
-    for key, value in data.items():
-        for replaced in value.replaced or ():
-            is_variable = replaced.referenced and value.referenced
-            if not is_variable and not is_same_data(replaced.data, value.data):
-                yield describe_replacement(key, value, replaced)
-        yield from _search(value.data, visited)
+def _describe_losses(key: str, value: Value) -> Iterator[str]:
+    for replaced in value.replaced or ():
+        is_variable = replaced.referenced and value.referenced
+        if not is_variable and not is_same_data(replaced.data, value.data):
+            yield describe_replacement(key, value, replaced)

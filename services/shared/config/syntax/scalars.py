@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind, byte_length
+from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind
+from services.shared.config.syntax.values import FALSE_WORDS, TRUE_WORDS, byte_length
 
 _BARE_STRING = re.compile(r"[^\n\r;,\]} \t'\\]*")
 _QUOTED = re.compile(r'[^"\\]*')
@@ -22,7 +23,7 @@ _ADDRESS = re.compile(r"[\d.:\-]*")
 _DATE_AFTER_YEAR: Final = "00-00T00:00:00Z"
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 _JSON_ESCAPES: Final = {"/": "/", "b": "\b", "f": "\f"}
-_BOOLEANS: Final = frozenset(("true", "false", "on", "off", "yes", "no"))
+_BOOLEANS: Final = TRUE_WORDS | FALSE_WORDS
 _ENDS_NUMBER: Final = frozenset("\n\r};, \t")
 
 

@@ -12,8 +12,8 @@ from services.shared.config.options.node import Options
 from services.shared.config.schema.top_level import build_options
 from services.shared.config.syntax.digest import config_digest
 from services.shared.config.syntax.includes import DEPTH_MAX, FILES_MAX
-from services.shared.config.syntax.lexer import NESTING_MAX
-from services.shared.config.syntax.parser import VALUES_MAX, ConfigMap, Data, Date, parse
+from services.shared.config.syntax.parser import parse
+from services.shared.config.syntax.values import NESTING_MAX, VALUES_MAX, ConfigMap, Data, Date
 from tests.kit.config_files import FILE, make_file_reader
 
 
