@@ -68,7 +68,7 @@ async def run_standby(channel: ControlChannel, options: Options, problem: str) -
 
 def run(plan: RolePlan) -> int:
     """Run the role until it is stopped and return the process exit code."""
-    channel = ControlChannel(plan.control) if plan.control is not None else None
+    channel = ControlChannel(plan.control, plan.options) if plan.control is not None else None
     log = create_logger(plan, channel)
     try:
         resources = open_resources(

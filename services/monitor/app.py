@@ -88,7 +88,7 @@ async def serve_control(channel: ControlChannel, on_reload: Callable[[Options], 
 def run(plan: RolePlan) -> int:
     """Serve until the supervisor stops the role, and return the exit code."""
     assert plan.control is not None, "a role receives its plan over that channel"
-    channel = ControlChannel(plan.control)
+    channel = ControlChannel(plan.control, plan.options)
     log = create_logger(plan, channel)
     os.nice(NICENESS)
     schedule_batch()

@@ -27,7 +27,7 @@ def run(plan: RolePlan) -> int:
             2, b"The resolver needs a supervisor, and an account resolver and a system account in the configuration\n"
         )
         return 1
-    channel = ControlChannel(plan.control)
+    channel = ControlChannel(plan.control, plan.options)
     log = create_logger(plan, channel)
     try:
         store = open_store(plan.options, holder=plan.identity.server_name or plan.identity.server_id)

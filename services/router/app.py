@@ -12,7 +12,7 @@ from services.shared.process.role_plan import RolePlan
 
 def run(plan: RolePlan) -> int:
     """Serve until stopped and return the process exit code."""
-    channel = ControlChannel(plan.control) if plan.control is not None else None
+    channel = ControlChannel(plan.control, plan.options) if plan.control is not None else None
     log = create_logger(plan, channel)
     try:
         core = build_core(plan, log, entropy=os.urandom(ENTROPY_BYTES))

@@ -19,8 +19,10 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
+from services.shared.process.option_edits import EditedOptions, OptionEdits, list_edits, without_lists
 from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import NOTHING, About, Level, Logger
 
@@ -220,12 +222,17 @@ class ControlChannel:
     """One end of the channel. Takes ownership of the descriptor and makes it non-blocking.
 
     `on_pending` is called when data is left unsent. The owner should then wait for writability and call `flush`.
+
+    Both ends remember the options that passed last, so that a `Reload` carries only the users and accounts that differ.
+    A role passes the `options` of its plan, which it has received before it had a channel.
     """
 
-    __slots__ = ("_dropped", "_finish_deadline", "_in", "_out", "_out_lock", "fd", "on_pending")
+    __slots__ = ("_dropped", "_edited", "_finish_deadline", "_in", "_options", "_out", "_out_lock", "fd", "on_pending")
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, options: Options | None = None) -> None:
         os.set_blocking(fd, False)
+        self._options = options or Options()
+        self._edited: EditedOptions | None = None
         self.fd = fd
         self.on_pending: Callable[[], None] | None = None
         self._in = bytearray()
@@ -245,11 +252,19 @@ class ControlChannel:
         Account lookups come in thousands after a restart, so they wait for the next flush and share one write.
         """
         with self._out_lock:
-            self._out += encode_record(record)
+            self._out += self._encode_reload(record) if isinstance(record, Reload) else encode_record(record)
+        if isinstance(record, Start):
+            self._options = record.plan.options
         if not isinstance(record, LookupAccount | AccountLookupDone):
             self.flush()
         elif self.on_pending is not None:
             self.on_pending()
+
+    def _encode_reload(self, reload: Reload) -> bytes:
+        frames = b"".join(map(encode_record, list_edits(self._options, reload.options)))
+        frames += encode_record(replace(reload, options=without_lists(reload.options)))
+        self._options = reload.options
+        return frames
 
     def send_log(self, level: Level, text: str, about: About = NOTHING) -> None:
         """Send a log line, or count it as dropped if the send buffer is full."""
@@ -317,7 +332,7 @@ class ControlChannel:
         os.close(self.fd)
 
     def _take_frames(self) -> list[ToRole | ToSupervisor]:
-        records = []
+        records: list[ToRole | ToSupervisor] = []
         offset = 0
         while len(self._in) - offset >= LENGTH_BYTES:
             length = int.from_bytes(self._in[offset : offset + LENGTH_BYTES])
@@ -326,10 +341,20 @@ class ControlChannel:
             end = offset + LENGTH_BYTES + length
             if len(self._in) < end:
                 break
-            records.append(decode_record(bytes(self._in[offset + LENGTH_BYTES : end])))
+            record = decode_record(bytes(self._in[offset + LENGTH_BYTES : end]))
+            if isinstance(record, OptionEdits):
+                self._edited = self._edited or EditedOptions(self._options)
+                self._edited.apply(record)
+            else:
+                records.append(self._complete_reload(record) if isinstance(record, Reload) else record)
             offset = end
         del self._in[:offset]
         return records
+
+    def _complete_reload(self, reload: Reload) -> Reload:
+        edited, self._edited = self._edited, None
+        self._options = reload.options if edited is None else edited.complete(reload.options)
+        return replace(reload, options=self._options)
 
 
 def create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
@@ -344,13 +369,13 @@ def create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
     return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)
 
 
-def encode_record(record: ToRole | ToSupervisor) -> bytes:
+def encode_record(record: ToRole | ToSupervisor | OptionEdits) -> bytes:
     """Encode a record as a length-prefixed frame."""
     body = pickle.dumps(record, protocol=5)
     return len(body).to_bytes(LENGTH_BYTES) + body
 
 
-def decode_record(body: bytes) -> ToRole | ToSupervisor:
+def decode_record(body: bytes) -> ToRole | ToSupervisor | OptionEdits:
     """Decode a frame body."""
-    record: ToRole | ToSupervisor = pickle.loads(body)
+    record: ToRole | ToSupervisor | OptionEdits = pickle.loads(body)
     return record

@@ -32,7 +32,7 @@ class _Echo:
     def __init__(self, plan: RolePlan) -> None:
         assert plan.control is not None
         self.plan = plan
-        self.channel = ControlChannel(plan.control)
+        self.channel = ControlChannel(plan.control, plan.options)
         self.log = Logger(self.channel.send_log, debug=plan.options.log.debug)
         self.connections = 0
         self.accept_scope = trio.CancelScope()
