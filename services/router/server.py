@@ -271,11 +271,13 @@ class Router:
                 await self._prepare_stop(command.timeout_ns)
             case Reload():
                 if command.changes is None or self._cluster.pins_any(command.changes.names):
-                    self.reload(command.options, loaded_ns=command.loaded_at_ns)
+                    await self.reload(command.options, loaded_ns=command.loaded_at_ns)
                 else:
                     self._change_accounts(command.changes, loaded_ns=command.loaded_at_ns)
                 file_read_ns = None if command.only_accounts or command.only_certificates else command.loaded_at_ns
                 self._roles.on_reload(self._config.options, file_read_ns=file_read_ns)
+                await self._config.reauthorize_clients()
+                self._system.flush()
                 self._send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case ReloadOutcome():
                 self._system.on_reload_outcome(command)
@@ -292,10 +294,10 @@ class Router:
             case _:
                 assert_never(command)
 
-    def reload(self, options: Options, *, loaded_ns: int) -> None:
+    async def reload(self, options: Options, *, loaded_ns: int) -> None:
         """Apply new options to every component, or log an error and change nothing if one rejects them."""
         try:
-            config = self._config.prepare(options)
+            config = await self._config.prepare_in_steps(options)
             handshakers, layers = (
                 self._listeners.prepare(options),
                 self._cluster.prepare(options, self._ocsp.checks_for),

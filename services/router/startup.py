@@ -17,7 +17,7 @@ from services.router.auth.logins import Logins
 from services.router.auth.user_counts import UserCounts
 from services.router.config.compiler import (
     accepts_during_startup,
-    compile_router_config,
+    compile_router_config_in_steps,
     enabled_cluster,
     info_templates,
     initial_advertised_cluster,
@@ -37,6 +37,7 @@ from services.shared.engine.native import ForwardingEngine
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
+from services.shared.process.steps import Steps, run_at_once
 from services.shared.process.wall_clock import STEP_MEMORY_NS, WALL_CLOCK
 from services.shared.telemetry.log import Logger
 
@@ -54,8 +55,8 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     seed = int.from_bytes(entropy[SYNTHETIC_SECRET_CHARS:-_ROUTER_ID_BYTES])
     identity, ports, commit = plan.identity, plan.ports, plan.git_commit
 
-    def compile(options: Options, advertised: AdvertisedCluster) -> RouterConfig:
-        return compile_router_config(
+    def compile(options: Options, advertised: AdvertisedCluster) -> Steps[RouterConfig]:
+        return compile_router_config_in_steps(
             options, identity=identity, ports=ports, synthetic_secret=secret, git_commit=commit, advertised=advertised
         )
 
@@ -66,10 +67,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
             options, directory, identity=identity, ports=ports, git_commit=commit, advertised=advertised
         )
 
-    config = compile(plan.options, initial_advertised_cluster(plan.options, plan.identity))
-    permission_cache = PermissionCache()
-    for user in (*config.directory.users.values(), *config.directory.nkeys.values()):
-        permission_cache.get(user.permissions)
+    config = run_at_once(compile(plan.options, initial_advertised_cluster(plan.options, plan.identity)))
     numbers = AccountNumbers()
     schedule_low_latency()  # engine threads inherit this thread's scheduling
     engine = ForwardingEngine(
@@ -108,7 +106,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         logins=logins,
         config=config,
         numbers=numbers,
-        permission_cache=permission_cache,
+        permission_cache=PermissionCache(),
         counts=counts,
         log=log,
     )

@@ -5,18 +5,24 @@ Only changed accounts are recompiled, and they are installed atomically so that 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Container, Iterator, Mapping
+from typing import TYPE_CHECKING, NamedTuple
 
 from services.router.accounts.imports import NO_IMPORTS, AccountImports, ResolvedServiceImport, ResolvedStreamImport
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine, Imports
 from services.shared.engine.rule_specs import LatencySpec, ServiceImportSpec, StreamImportSpec
+from services.shared.process.steps import Steps, map_in_steps
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.base62 import short_hash
 
 if TYPE_CHECKING:
     from services.shared.config.options.imports_exports import ServiceLatency
+
+
+class _Compiled(NamedTuple):
+    source: AccountImports
+    imports: Imports
 
 
 class ImportInstaller:
@@ -39,7 +45,23 @@ class ImportInstaller:
         self._timed: dict[str, AccountImports] = {}
         self._change_s: dict[str, int] = {}
         self._problems: dict[str, dict[str, str]] = {}
+        self._ahead: dict[str, _Compiled] = {}
         self.on_schedule: Callable[[], None] = lambda: None
+
+    def compile_ahead(
+        self, *, before: Mapping[str, AccountImports], after: Mapping[str, AccountImports], installed: Container[str]
+    ) -> Steps[None]:
+        """Shorten the next `install`. Imports with a validity period or a new account are left to it."""
+        self._ahead = ahead = {}
+
+        def compile_account(name: str) -> None:
+            imports = after[name]
+            if imports == before.get(name) or imports.inactive or name not in installed:
+                return
+            if all(item.period is None and item.exporter in installed for item in _all(imports)):
+                ahead[name] = _Compiled(imports, self._compile(name, imports, now_s=0))
+
+        yield from map_in_steps(compile_account, list(after))
 
     def install(self, *, before: Mapping[str, AccountImports], after: Mapping[str, AccountImports]) -> None:
         """Install the imports that changed. Every referenced account must already be installed."""
@@ -64,12 +86,18 @@ class ImportInstaller:
         if not changed:
             return
         now_s = self._wall_s()
+        ahead, self._ahead = self._ahead, {}
+        ready = {name: each.imports for name, each in ahead.items() if each.source is changed.get(name)}
         self._engine.install_imports(
-            {self._numbers.number(name): self._compile(name, imports, now_s) for name, imports in changed.items()}
+            {
+                self._numbers.number(name): ready.get(name) or self._compile(name, imports, now_s)
+                for name, imports in changed.items()
+            }
         )
         for name, imports in changed.items():
-            self._schedule(name, imports, now_s)
-            self._report(name, imports, now_s)
+            if name not in ready or name in self._timed or name in self._problems:
+                self._schedule(name, imports, now_s)
+                self._report(name, imports, now_s)
 
     def _schedule(self, name: str, imports: AccountImports, now_s: int) -> None:
         periods = [item.period for item in _all(imports) if item.period is not None]

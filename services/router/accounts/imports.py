@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from services.shared.config.options.node import Options
+from services.shared.process.steps import Steps, map_in_steps
 
 if TYPE_CHECKING:
     from services.shared.config.import_validation import AccountExports
@@ -58,7 +59,7 @@ class AccountImports(Struct, frozen=True, kw_only=True):
 NO_IMPORTS: Final = AccountImports()
 
 
-def imports_by_account(options: Options) -> dict[str, AccountImports]:
+def imports_by_account(options: Options) -> Steps[dict[str, AccountImports]]:
     """Resolve the imports of every account that has any. The options must already be validated."""
     importers = [
         account
@@ -70,7 +71,9 @@ def imports_by_account(options: Options) -> dict[str, AccountImports]:
     from services.shared.config.import_validation import AccountExports  # Lazy import.
 
     exports = AccountExports({account.name: account for account in options.accounts})
-    return {account.name: _resolve_imports(account, exports) for account in importers}
+    return dict(
+        (yield from map_in_steps(lambda account: (account.name, _resolve_imports(account, exports)), importers))
+    )
 
 
 def _inactive(account: AccountOptions) -> tuple[InactiveImport, ...]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
+from functools import lru_cache
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +21,7 @@ from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE
 from services.shared.identity.distinguished_names import DistinguishedName, parse_name
 from services.shared.identity.errors import NameSyntaxError
 from services.shared.identity.permissions import UNLIMITED, Permissions
+from services.shared.process.steps import Steps, map_in_steps, run_at_once
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
@@ -198,26 +200,32 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
     `synthetic_secret` is 8 random alphanumeric characters, fixed for the process lifetime. It names the user assigned
     to anonymous clients when only a system account is configured.
     """
+    return run_at_once(compile_directory_in_steps(options, synthetic_secret=synthetic_secret))
+
+
+def compile_directory_in_steps(options: Options, *, synthetic_secret: str) -> Steps[AuthDirectory]:
+    """Like `compile_directory`."""
     if token := options.fleet.client_token:
         options = replace(options, authorization=replace(options.authorization, token=token))
     system = system_account(options)
-    accounts = {account.name: account for account in _accounts(options, system=system)}
+    accounts = yield from _accounts(options, system=system)
     if system is not None and system not in accounts:
         raise AuthConfigError("error resolving system account: account missing")
     if (callout := options.authorization.callout) is not None and callout.account in accounts:
         accounts[callout.account] = replace(accounts[callout.account], has_callout=True)
     mapped_types = frozenset(_mapped_types(options))
-    configured = list(_configured_users(options, mapped_types=mapped_types))
+    configured = yield from _configured_users(options, mapped_types=mapped_types)
     _validate_auth_options(options, configured)
     synthetic = _synthetic_user(options, system=system, secret=synthetic_secret)
     users = _by_name((*configured, *synthetic))
+    names = yield from map_in_steps(_distinguished_name, configured if mapped_types else ())
     trusted_proxies = options.proxies.trusted if options.proxies is not None else ()
     return AuthDirectory(
         accounts=MappingProxyType(accounts),
         system_account=system,
         users=MappingProxyType({name: user for name, user in users.items() if user.kind is UserKind.PASSWORD}),
         nkeys=MappingProxyType({name: user for name, user in users.items() if user.kind is UserKind.NKEY}),
-        names=tuple(_distinguished_names(configured)) if mapped_types else (),
+        names=tuple(filter(None, names)),
         listeners=MappingProxyType(_listeners(options, users=users, synthetic=synthetic)),
         nonce_required=bool(trusted_proxies)
         or options.operators.enabled
@@ -235,15 +243,15 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
     )
 
 
-def _accounts(options: Options, *, system: str | None) -> Iterator[Account]:
-    yield Account(name=GLOBAL_ACCOUNT, is_system=system == GLOBAL_ACCOUNT)
-    for account in options.accounts:
-        if account.name == GLOBAL_ACCOUNT:
-            raise AuthConfigError(f'"{GLOBAL_ACCOUNT}" is a Reserved Account')
-        yield _account(account, is_system=account.name == system)
-    declared = {account.name for account in options.accounts}
-    if not options.system_account and system is not None and system not in declared:
-        yield Account(name=system, is_system=True)
+def _accounts(options: Options, *, system: str | None) -> Steps[dict[str, Account]]:
+    declared = yield from map_in_steps(lambda each: _account(each, is_system=each.name == system), options.accounts)
+    by_name = {account.name: account for account in declared}
+    if GLOBAL_ACCOUNT in by_name:
+        raise AuthConfigError(f'"{GLOBAL_ACCOUNT}" is a Reserved Account')
+    accounts = {GLOBAL_ACCOUNT: Account(name=GLOBAL_ACCOUNT, is_system=system == GLOBAL_ACCOUNT)} | by_name
+    if not options.system_account and system is not None and system not in by_name:
+        accounts[system] = Account(name=system, is_system=True)
+    return accounts
 
 
 def _account(account: AccountOptions, *, is_system: bool) -> Account:
@@ -276,12 +284,10 @@ def maps_certificates(tls: TlsOptions | None) -> bool:
     return tls is not None and tls.verify_and_map
 
 
-def _configured_users(options: Options, *, mapped_types: frozenset[ConnectionType]) -> Iterator[User]:
-    for user in options.authorization.users:
-        yield _user(user, account=GLOBAL_ACCOUNT, mapped_types=mapped_types)
-    for account in options.accounts:
-        for user in account.users:
-            yield _user(user, account=account.name, mapped_types=mapped_types)
+def _configured_users(options: Options, *, mapped_types: frozenset[ConnectionType]) -> Steps[list[User]]:
+    listed = [(user, GLOBAL_ACCOUNT) for user in options.authorization.users]
+    listed += [(user, account.name) for account in options.accounts for user in account.users]
+    return map_in_steps(lambda each: _user(each[0], account=each[1], mapped_types=mapped_types), listed)
 
 
 def _user(user: UserOptions, *, account: str, mapped_types: frozenset[ConnectionType]) -> User:
@@ -300,6 +306,7 @@ def _user(user: UserOptions, *, account: str, mapped_types: frozenset[Connection
     )
 
 
+@lru_cache(maxsize=128)
 def _connection_types(names: tuple[str, ...]) -> frozenset[ConnectionType]:
     requested = [name.upper() for name in names]
     unknown = [name for name in requested if name not in ConnectionType.__members__]
@@ -318,13 +325,11 @@ def _by_name(users: Iterable[User]) -> dict[str, User]:
     return by_name
 
 
-def _distinguished_names(users: Iterable[User]) -> Iterator[tuple[DistinguishedName, User]]:
-    for user in users:
-        if user.kind is UserKind.PASSWORD:
-            try:
-                yield parse_name(user.name), user
-            except NameSyntaxError:
-                continue  # an ordinary user name
+def _distinguished_name(user: User) -> tuple[DistinguishedName, User] | None:
+    try:
+        return (parse_name(user.name), user) if user.kind is UserKind.PASSWORD else None
+    except NameSyntaxError:
+        return None  # an ordinary user name
 
 
 def _synthetic_user(options: Options, *, system: str | None, secret: str) -> tuple[User, ...]:

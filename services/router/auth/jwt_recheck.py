@@ -1,6 +1,6 @@
 """Reauthorize a JWT user after a reload.
 
-- Account unchanged: keep the connection.
+- Account unchanged in all that concerns this user: keep the connection.
 - Permissions or limits changed: update them in place.
 - User revoked: `User Authentication Revoked`.
 - JWT expired: `User Authentication Expired` or `Account Authentication Expired`.
@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind
@@ -24,6 +25,7 @@ from services.router.auth.jwt_validation import (
 )
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
 from services.router.auth.result import Authorized, UserIdentity
+from services.shared.identity.claim_rules import is_revoked_alike
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -56,8 +58,10 @@ def recheck_jwt_user(session: JwtSession, *, before: AuthDirectory, after: AuthD
         return Close(err_text=text, close_reason=errors.CLOSES[text], debug_text="the account was deleted")
     if new_account is None:
         return violation(identity)
-    if old_account == new_account and _server_limits(before) == _server_limits(after):
-        return Keep()
+    if old_account is not None and _server_limits(before) == _server_limits(after):
+        is_admitted = not after.pinned or name in after.pinned
+        if old_account == new_account or (is_admitted and _is_same_for_user(old_account, new_account, session.subject)):
+            return Keep()
     if _scope_template(old_account, session.issuer) != _scope_template(new_account, session.issuer):
         return Close(err_text=None, close_reason=CloseReason.AUTHENTICATION_FAILURE)
     try:
@@ -82,6 +86,22 @@ def recheck_jwt_user(session: JwtSession, *, before: AuthDirectory, after: AuthD
             proxy_key=proxy,
         )
     )
+
+
+def _is_same_for_user(old: Account, new: Account, subject: str) -> bool:
+    """Return whether the accounts differ only in ways that cannot change the validation of this user's JWT."""
+    if old.claims is None or new.claims is None:
+        return False
+    claims = replace(
+        old.claims,
+        jwt=new.claims.jwt,
+        issued_s=new.claims.issued_s,
+        revocations=new.claims.revocations,
+        activations=new.claims.activations,
+        inactive_imports=new.claims.inactive_imports,
+    )
+    updated = replace(old, claims=claims, max_connections=new.max_connections, max_leafnodes=new.max_leafnodes)
+    return updated == new and is_revoked_alike(old.claims.revocations, new.claims.revocations, subject)
 
 
 def _server_limits(directory: AuthDirectory) -> tuple[int, int]:

@@ -126,6 +126,7 @@ class Logins:
         "has_usage_limits",
         "is_opening",
         "is_unconfirmed",
+        "unchecked",
         "user_counts",
         "waits",
         "wall_ns",
@@ -146,6 +147,8 @@ class Logins:
         self.expiries: ExpiryQueue | None = None
         self.is_opening: Callable[[str], bool] = lambda account: False
         """Whether logins to an account have to wait for streams to open."""
+        self.unchecked: set[int] = set()
+        """The connections that a reload has yet to check. A new login counts as that check."""
 
     def start(self, login: Login) -> None:
         """Complete a login now, or in the background if it has to wait."""
@@ -186,6 +189,7 @@ class Logins:
         if rejected is not None:
             self._reject(login, rejected)
         elif isinstance(result, Authorized):
+            self.unchecked.discard(cid)
             self.schedule_expiry(cid, result)
             self._count(cid, result, started_ns=started_ns)
 

@@ -47,14 +47,14 @@ class Close(Struct, frozen=True, kw_only=True):
 
 RecheckResult: TypeAlias = Keep | ReplacePermissions | Close
 
-_SILENT_CLOSE = Close(err_text=None, close_reason=CloseReason.CLIENT_CLOSED)
+SILENT_CLOSE = Close(err_text=None, close_reason=CloseReason.CLIENT_CLOSED)
 
 
 def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
     """Decide whether to keep, update or close a connection under the new directory."""
     policy = after.listeners.get(before.listener)
     if policy is None:
-        return _SILENT_CLOSE
+        return SILENT_CLOSE
     policy = policy.for_connection(before.connection_type)
     if before.proxy_key and before.proxy_key not in after.trusted_proxies:
         return violation(before.identity, CloseReason.PROXY_NOT_TRUSTED)
@@ -71,7 +71,7 @@ def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
         case UserKind.PASSWORD | UserKind.SINGLE:
             new_user = after.users.get(user.name) or _single_named(user.name, policy)
     if new_user is None or new_user.account != user.account:
-        return _SILENT_CLOSE
+        return SILENT_CLOSE
     if new_user.secret != user.secret or not new_user.allows(before.connection_type):
         return violation(before.identity)
     return _keep_user(before, new_user=new_user, after=after)
@@ -84,7 +84,7 @@ def _recheck_anonymous(before: Authorized, *, after: AuthDirectory, policy: List
     if claimed:
         # The client named a user while authentication was off, and its credentials were not retained.
         known = claimed in after.users or claimed in after.nkeys
-        return violation(before.identity) if known else _SILENT_CLOSE
+        return violation(before.identity) if known else SILENT_CLOSE
     no_auth_user = after.users.get(policy.no_auth_user) or after.nkeys.get(policy.no_auth_user)
     if no_auth_user is None or before.identity.token or not no_auth_user.allows(before.connection_type):
         return violation(before.identity)

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import cache, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 
 from services.router.accounts.domains import domain_mappings
 from services.router.accounts.imports import NO_IMPORTS, ResolvedServiceImport, imports_by_account
-from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory
+from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory_in_steps
 from services.router.config.advertise import advertised_address, connect_urls, local_urls
 from services.router.config.tracing import traces_by_account
 from services.router.connections.connect_handler import RouterConfig
@@ -28,6 +29,7 @@ from services.shared.engine.native import Mappings
 from services.shared.engine.rules import compile_mappings
 from services.shared.net.listeners import WILDCARDS
 from services.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from services.shared.process.steps import Steps, map_in_steps, run_at_once
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 if TYPE_CHECKING:
@@ -131,7 +133,28 @@ def compile_router_config(
     advertised: AdvertisedCluster = STANDALONE,
 ) -> RouterConfig:
     """Compile the options. Raise AuthConfigError or ValueError if they are invalid."""
-    directory = compile_directory(options, synthetic_secret=synthetic_secret)
+    steps = compile_router_config_in_steps(
+        options,
+        identity=identity,
+        ports=ports,
+        synthetic_secret=synthetic_secret,
+        git_commit=git_commit,
+        advertised=advertised,
+    )
+    return run_at_once(steps)
+
+
+def compile_router_config_in_steps(
+    options: Options,
+    *,
+    identity: Identity,
+    ports: Mapping[str, int],
+    synthetic_secret: str,
+    git_commit: str,
+    advertised: AdvertisedCluster,
+) -> Steps[RouterConfig]:
+    """Like `compile_router_config`."""
+    directory = yield from compile_directory_in_steps(options, synthetic_secret=synthetic_secret)
     intervals = {ListenerKind.CLIENT: options.ping_interval_ns, ListenerKind.MQTT: 0}
     websocket = options.websocket
     if websocket is not None and websocket.port:
@@ -143,8 +166,8 @@ def compile_router_config(
         ),
         ping_interval_ns=intervals,
         max_connections=options.max_connections,
-        mappings=_mappings(options, cluster=advertised.name),
-        imports=imports_by_account(options),
+        mappings=(yield from _mappings(options, cluster=advertised.name)),
+        imports=(yield from imports_by_account(options)),
         traces=traces_by_account(options),
         restricted_accounts=restricted_accounts(options),
         server_name=identity.server_name,
@@ -306,11 +329,10 @@ def listener_urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
     return local_urls(host=host or "0.0.0.0", port=port, advertise=advertise, interface_addresses=addresses)
 
 
-def _mappings(options: Options, *, cluster: str) -> dict[str, Mappings | None]:
+def _mappings(options: Options, *, cluster: str) -> Steps[dict[str, Mappings | None]]:
     """Compile subject mappings by account. Top-level mappings belong to the global account."""
     by_account = {GLOBAL_ACCOUNT: options.mappings} | {account.name: account.mappings for account in options.accounts}
     for_domain = domain_mappings(options)
-    return {
-        name: compile_mappings((*configured, *for_domain(name)), cluster=cluster)
-        for name, configured in by_account.items()
-    }
+    compile_once = cache(partial(compile_mappings, cluster=cluster))  # A domain gives all accounts the same mappings.
+    compiled = yield from map_in_steps(lambda name: compile_once(by_account[name] + for_domain(name)), list(by_account))
+    return dict(zip(by_account, compiled, strict=True))

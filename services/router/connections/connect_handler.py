@@ -146,11 +146,6 @@ class ConnectHandler:
         self.on_auth_error: Callable[[EventClient, str], None] = lambda client, reason: None
         self._pending: dict[int, PendingClient] = {}
 
-    def replace_config(self, config: RouterConfig) -> None:
-        """Use a new configuration for subsequent CONNECTs."""
-        self.config = config
-        self.permission_cache.clear()
-
     def engine_listener(self, listener: ListenerKind) -> ListenerConfig:
         """Return the engine's settings for a plain TCP listener."""
         config, is_mqtt = self.config, listener is ListenerKind.MQTT

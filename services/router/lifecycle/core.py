@@ -16,6 +16,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
 from services.shared.engine.native import ForwardingEngine
+from services.shared.process.steps import Steps
 from services.shared.telemetry.log import Logger
 
 
@@ -27,7 +28,7 @@ class RouterCore(Struct, frozen=True, kw_only=True):
     """
 
     log: Logger
-    compile: Callable[[Options, AdvertisedCluster], RouterConfig]
+    compile: Callable[[Options, AdvertisedCluster], Steps[RouterConfig]]
     templates: Callable[[Options, AuthDirectory, AdvertisedCluster], dict[ListenerKind, InfoTemplate]]
     numbers: AccountNumbers
     counts: ConnectionCounts

@@ -18,10 +18,12 @@ from services.router.lifecycle.reload import Reloader
 from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
 from services.shared.config.options.node import Options
 from services.shared.engine.limits import engine_limits
+from services.shared.process.batches import run_steps
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import (
     RolePlan,
 )
+from services.shared.process.steps import run_at_once
 
 if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
@@ -37,6 +39,7 @@ class LiveConfig:
         self._advertised = initial_advertised_cluster(plan.options, plan.identity)
         self._forwards_api = False
         self._accounts: AccountTable | None = None
+        self._unfinished: Reloader | None = None
 
     @property
     def directory(self) -> AuthDirectory:
@@ -49,18 +52,33 @@ class LiveConfig:
 
     def prepare(self, options: Options) -> RouterConfig:
         """Compile options without applying them. Raise ValueError if they are invalid."""
-        config = self._core.compile(options, self._advertised)
+        return self._with_forwarding(run_at_once(self._core.compile(options, self._advertised)))
+
+    async def prepare_in_steps(self, options: Options) -> RouterConfig:
+        """Like `prepare`, while other tasks run."""
+        core, advertised, forwarded = self._core, self._advertised, self._forwards_api
+        config = self._with_forwarding(await run_steps(core.compile(options, advertised)))
+        before, installed = core.connect_handler.config.imports, self.directory.accounts
+        await run_steps(core.imports.compile_ahead(before=before, after=config.imports, installed=installed))
+        if advertised.name != self.cluster_name or forwarded != self._forwards_api:
+            return self.prepare(options)  # Mappings and imports depend on these.
+        if advertised != self._advertised:
+            return replace(config, templates=core.templates(options, config.directory, self._advertised))
+        return config
+
+    def _with_forwarding(self, config: RouterConfig) -> RouterConfig:
         return with_api_forwarding(config, cluster=self.cluster_name) if self._forwards_api else config
 
     def apply(self, options: Options, config: RouterConfig) -> None:
-        """Activate `options` and the `config` prepared from them, and reauthorize existing clients."""
+        """Activate `options` and the `config` prepared from them. `reauthorize_clients` must follow."""
         self.options, self._accounts = options, None
         self._core.log.debug_enabled, self._core.log.trace_enabled = options.log.debug, options.log.trace
         self._core.engine.configure(engine_limits(options, memory_bytes=memory_bytes()))
-        self._reloader().apply(config)
+        self._unfinished = Reloader(self._core, config, sample=random.sample)
+        self._unfinished.apply()
 
     def change_accounts(self, changes: AccountChanges) -> None:
-        """Apply changed accounts and reauthorize their clients. Raise ValueError if they are invalid."""
+        """Apply changed accounts, or raise ValueError if they are invalid. `reauthorize_clients` must follow."""
         # Lazy imports: only needed with a resolver.
         from services.router.config.compiler import with_account_changes
         from services.shared.config.jwt.account_changes import AccountTable
@@ -69,12 +87,20 @@ class LiveConfig:
         table.apply(changes)
         self.options = table.options
         config = with_account_changes(self._core.connect_handler.config, changes, table=table, compile=self.prepare)
-        self._reloader().apply_to_accounts(config, changes.names)
+        self._unfinished = Reloader(self._core, config, only_accounts=changes.names, sample=random.sample)
+        self._unfinished.apply()
+
+    async def reauthorize_clients(self) -> None:
+        """Check the existing clients that the last change affects, while other tasks run."""
+        reloader, self._unfinished = self._unfinished, None
+        if reloader is not None:
+            await reloader.finish()
 
     def forward_api(self) -> None:
         """Forward JetStream API requests to nats-server from now on, including after reloads."""
         self._forwards_api = True
-        self._reloader().apply(self.prepare(self.options))
+        # Only imports change, which leaves nothing to finish.
+        Reloader(self._core, self.prepare(self.options), sample=random.sample).apply()
 
     def advertise(self, advertised: AdvertisedCluster) -> bool:
         """Rebuild the INFO templates for a new cluster name or URL list. Return whether the name changed."""
@@ -86,7 +112,9 @@ class LiveConfig:
             handler.config = replace(handler.config, templates=templates)
         if renamed:
             # Mappings can be scoped to a cluster name.
-            handler.config = replace(handler.config, mappings=core.compile(self.options, advertised).mappings)
+            handler.config = replace(
+                handler.config, mappings=run_at_once(core.compile(self.options, advertised)).mappings
+            )
             for name, mappings in handler.config.mappings.items():
                 core.engine.install_account(core.numbers.number(name), mappings)
             install_tracing(core.engine, core.numbers, handler.config, before=handler.config.traces)
@@ -95,6 +123,3 @@ class LiveConfig:
     def enter_lame_duck(self) -> None:
         """Stop advertising this server's own URLs."""
         self.advertise(replace(self._advertised, lame_duck=True))
-
-    def _reloader(self) -> Reloader:
-        return Reloader(self._core, sample=random.sample)

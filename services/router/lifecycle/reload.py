@@ -1,16 +1,21 @@
-"""Apply a reloaded configuration to existing connections."""
+"""Apply a reloaded configuration to existing connections.
+
+New logins and the engine's rules change in one step. The connections that are affected are checked afterwards, in
+batches, unless the order matters: nobody may use new imports with old rights, and a connection that is about to be
+closed must not push another over a limit.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TypeVar, assert_never
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
+from typing import Final, TypeVar, assert_never
 
 from msgspec.structs import replace
 
 from services.router.accounts.imports import NO_IMPORTS
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, UserKind
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
+from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, UserIdentity
 from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import RouterConfig
@@ -20,118 +25,143 @@ from services.router.connections.metadata import (
     decode_metadata,
     log_prefix_from_metadata,
 )
+from services.router.lifecycle.changes import compare_accounts, compare_configs
 from services.router.lifecycle.core import RouterCore
 from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.engine.views import ConnectionView
+from services.shared.process.batches import for_each_batch
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 _T = TypeVar("_T")
+_ACCOUNT_QUERIES_MAX: Final = 256
+"""With more accounts, one list of all clients is cheaper than a query for each account."""
 
 
 class Reloader:
     """Performs one reload. `sample`, like `random.sample`, selects the connections to close when over the limit."""
 
-    __slots__ = ("_before", "_connect_handler", "_engine", "_imports", "_log", "_numbers", "_sample")
+    __slots__ = ("_after", "_before", "_changes", "_connect_handler", "_core", "_engine", "_log", "_names", "_sample")
 
     def __init__(
-        self, core: RouterCore, *, sample: Callable[[Sequence[ConnectionView], int], Sequence[ConnectionView]]
+        self,
+        core: RouterCore,
+        config: RouterConfig,
+        *,
+        only_accounts: Collection[str] | None = None,
+        sample: Callable[[Sequence[ConnectionView], int], Sequence[ConnectionView]],
     ) -> None:
+        """Prepare to apply `config`, which may be known to differ from the current one in `only_accounts`."""
         self._sample = sample
+        self._core = core
         self._engine = core.engine
-        self._imports = core.imports
         self._connect_handler = core.connect_handler
-        self._numbers = core.numbers
         self._log = core.log
-        self._before = core.connect_handler.config
+        self._before = before = core.connect_handler.config
+        self._after = config
+        if only_accounts is None:
+            self._names: Collection[str] = dict.fromkeys((*config.directory.accounts, *before.directory.accounts))
+            self._changes = compare_configs(before, config, self._names)
+        else:
+            self._names, self._changes = only_accounts, compare_accounts(before, config, only_accounts)
 
-    def apply(self, config: RouterConfig) -> None:
-        """Apply `config` to new and existing connections."""
-        old, accounts = self._before, config.directory.accounts
-        is_general = replace(old.directory, accounts=accounts) != config.directory
-        is_general |= old.max_connections != config.max_connections
-        self._apply(config, dict.fromkeys((*accounts, *old.directory.accounts)), recheck_all=is_general)
-
-    def apply_to_accounts(self, config: RouterConfig, names: Collection[str]) -> None:
-        """Apply a `config` that differs from the current one only in these accounts."""
-        self._apply(config, names, recheck_all=False)
-
-    def _apply(self, config: RouterConfig, names: Collection[str], *, recheck_all: bool) -> None:
-        before = self._before
-        for name in names:
-            if name in config.directory.accounts:
-                self._engine.install_account(self._numbers.number(name), config.mappings.get(name))
-        self._connect_handler.replace_config(config)
-        cids = None if recheck_all else self._affected_clients(config, names)
-        views = [view for view in self._engine.connections(cids) if view.metadata]
-        remaining = [view for view in views if self._recheck(view, before=before.directory, after=config.directory)]
+    def apply(self) -> None:
+        """Apply the configuration to new connections, and to those existing ones that cannot wait for `finish`."""
+        core, before, after, changes = self._core, self._before, self._after, self._changes
+        for name in filter(self._needs_installing, self._names):
+            self._engine.install_account(core.numbers.number(name), after.mappings.get(name))
+        self._connect_handler.config = after
+        affected = {*changes.accounts, *changes.sharing, *(user.account for user in changes.users.values())}
+        cids = self._engine.client_ids() if changes.is_general else self._clients_of(affected)
+        is_overfull = changes.is_general and len(cids) > after.max_connections
+        first = cids
+        if cids and not is_overfull:
+            urgent = {*self._ends_of_imports(), *filter(self._is_over_limit, changes.accounts)}
+            first = self._clients_of(urgent if changes.is_general else urgent & affected)
+        self._check(first)
         # Install imports last, so that the client info they share is already up to date.
-        self._imports.install(before=_select(before.imports, names), after=_select(config.imports, names))
-        traced = replace(config, traces=_select(config.traces, names))
-        install_tracing(self._engine, self._numbers, traced, before=_select(before.traces, names))
-        self._close_surplus(remaining, config.max_connections)
+        core.imports.install(
+            before=_select(before.imports, changes.imports), after=_select(after.imports, changes.imports)
+        )
+        traced = replace(after, traces=_select(after.traces, self._names))
+        install_tracing(self._engine, core.numbers, traced, before=_select(before.traces, self._names))
+        if is_overfull:
+            self._close_surplus(after.max_connections)
+        core.logins.unchecked |= set(cids).difference(first)
 
-    def _affected_clients(self, config: RouterConfig, names: Iterable[str]) -> Sequence[int]:
-        """Return the IDs of the clients in those of the accounts that changed. A new account has none."""
-        old, new = self._before, config
-        old_accounts, new_accounts = old.directory.accounts, new.directory.accounts
-        changed = [
-            name
-            for name in names
-            if name in old_accounts
-            and (old_accounts[name] != new_accounts.get(name) or old.imports.get(name) != new.imports.get(name))
-        ]
-        return [cid for name in changed for cid in self._engine.client_ids(self._numbers.number(name))]
+    async def finish(self) -> None:
+        """Check the other connections that the changes affect. Other tasks run in between."""
+        unchecked = self._core.logins.unchecked
+        await for_each_batch(sorted(unchecked), lambda cids: self._check([cid for cid in cids if cid in unchecked]))
+        unchecked.clear()
 
-    def _recheck(self, view: ConnectionView, *, before: AuthDirectory, after: AuthDirectory) -> bool:
-        """Reauthorize one connection. Return False if it was closed."""
-        metadata = decode_metadata(view.metadata)
-        if metadata.user_kind in (UserKind.JWT, UserKind.CALLOUT):
-            now_ns = self._connect_handler.logins.wall_ns()
-            outcome = _recheck_jwt(metadata, before=before, after=after, now_ns=now_ns)
-            if not isinstance(outcome, Close):
-                self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.user)
-            return self._apply_outcome(view, metadata, outcome)
-        authorized = _restore_authorization(metadata, before)
-        if authorized is None:
-            self._engine.close(view.cid, CloseReason.CLIENT_CLOSED)
+    def _ends_of_imports(self) -> Iterator[str]:
+        """Yield the accounts whose imports have changed, and those from which they now import."""
+        for name in self._changes.imports:
+            imports = self._after.imports.get(name, NO_IMPORTS)
+            yield name
+            yield from (stream.exporter for stream in imports.streams)
+            yield from (service.exporter for service in imports.services)
+
+    def _needs_installing(self, name: str) -> bool:
+        before, after = self._before, self._after
+        if name not in after.directory.accounts:
             return False
-        outcome = recheck(authorized, after)
-        if not isinstance(outcome, Close):
-            current = outcome.authorized if isinstance(outcome, ReplacePermissions) else authorized
-            self._update_client_info(view.cid, metadata, account=current.account.name, user=current.identity.user_id)
-        return self._apply_outcome(view, metadata, outcome)
+        return name not in before.directory.accounts or after.mappings.get(name) is not before.mappings.get(name)
 
-    def _apply_outcome(self, view: ConnectionView, metadata: ConnectionMetadata, outcome: RecheckResult) -> bool:
-        """Apply a recheck result. Return False if the connection was closed."""
+    def _is_over_limit(self, name: str) -> bool:
+        """Return whether an account has been removed, or has more connections than it now allows."""
+        account, count = self._after.directory.accounts.get(name), self._core.counts.everywhere(name)
+        return account is None or 0 <= account.max_connections < count.clients + count.leafnodes
+
+    def _clients_of(self, accounts: Set[str]) -> list[int]:
+        numbers = set(map(self._core.numbers.number, accounts))
+        if len(numbers) > _ACCOUNT_QUERIES_MAX:
+            return [view.cid for view in self._engine.connections() if view.account in numbers]
+        return [cid for number in sorted(numbers) for cid in self._engine.client_ids(number)]
+
+    def _check(self, cids: Sequence[int]) -> None:
+        """Bring these connections up to date, if they are open and have logged in."""
+        changes = self._changes
+        for view in self._engine.connections(cids) if cids else ():
+            if not view.metadata:
+                continue
+            metadata = decode_metadata(view.metadata)
+            outcome = self._recheck(metadata) if changes.affects_authorization(metadata) else Keep()
+            if isinstance(outcome, ReplacePermissions):
+                new = outcome.authorized
+                self._update_client_info(view.cid, metadata, account=new.account.name, user=new.identity.user_id)
+            elif isinstance(outcome, Keep) and metadata.account in changes.sharing:
+                self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.user)
+            self._apply_outcome(view, metadata, outcome)
+
+    def _recheck(self, metadata: ConnectionMetadata) -> RecheckResult:
+        before, after = self._before.directory, self._after.directory
+        if metadata.user_kind in (UserKind.JWT, UserKind.CALLOUT):
+            return _recheck_jwt(metadata, before=before, after=after, now_ns=self._core.logins.wall_ns())
+        authorized = _restore_authorization(metadata, before)
+        return SILENT_CLOSE if authorized is None else recheck(authorized, after)
+
+    def _apply_outcome(self, view: ConnectionView, metadata: ConnectionMetadata, outcome: RecheckResult) -> None:
         match outcome:
             case Keep():
-                return True
+                pass
             case ReplacePermissions(authorized=new):
                 self._update_authorization(view.cid, metadata, new)
-                return True
             case Close(err_text=text, close_reason=reason, log_text=log_text, debug_text=debug_text):
                 if debug_text:
                     self._log.debug(f"{log_prefix_from_metadata(view.cid, metadata)} - {debug_text}")
                 if log_text:
                     self._log.error(f"{log_prefix_from_metadata(view.cid, metadata)} - {log_text}")
                 self._engine.close(view.cid, reason, text)
-                return False
             case _:
                 assert_never(outcome)
 
     def _update_client_info(self, cid: int, metadata: ConnectionMetadata, *, account: str, user: str) -> None:
         """Set or clear the client info shared with service imports."""
-        shared = [
-            config.imports.get(account, NO_IMPORTS).shares for config in (self._before, self._connect_handler.config)
-        ]
-        if any(shared):
-            self._engine.set_client_info(
-                cid,
-                self._connect_handler.config.client_info(
-                    client_from_metadata(cid, metadata), account=account, user=user
-                ),
-            )
+        if any(config.imports.get(account, NO_IMPORTS).shares for config in (self._before, self._after)):
+            client = client_from_metadata(cid, metadata)
+            self._engine.set_client_info(cid, self._after.client_info(client, account=account, user=user))
 
     def _update_authorization(self, cid: int, metadata: ConnectionMetadata, authorized: Authorized) -> None:
         self._engine.set_limits(
@@ -149,7 +179,8 @@ class Reloader:
                 f'{log_prefix_from_metadata(cid, metadata)} - Removed sub {removed} for User "{user}" - not authorized'
             )
 
-    def _close_surplus(self, views: list[ConnectionView], allowed: int) -> None:
+    def _close_surplus(self, allowed: int) -> None:
+        views = [view for view in self._engine.connections() if view.metadata]
         surplus = len(views) - allowed
         if surplus <= 0:
             return

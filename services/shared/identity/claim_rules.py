@@ -42,6 +42,16 @@ def is_revoked(revocations: Revocations, subject: str, *, issued_s: int) -> bool
     return False
 
 
+def is_revoked_alike(one: Revocations, other: Revocations, subject: str) -> bool:
+    """Return whether both lists revoke the same tokens of `subject`, whenever those were issued."""
+    return all(_revoked_until_s(one, key) == _revoked_until_s(other, key) for key in (subject, ALL_KEYS))
+
+
+def _revoked_until_s(revocations: Revocations, key: str) -> int | None:
+    index = bisect_left(revocations, (key,))
+    return revocations[index].until_s if index < len(revocations) and revocations[index].key == key else None
+
+
 def subject_errors(subject: str) -> Iterator[str]:
     """Yield the reasons why `subject` is invalid. Wildcards are allowed."""
     if is_valid_subject(subject):

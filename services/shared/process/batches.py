@@ -7,12 +7,25 @@ from typing import Final, TypeVar
 
 import trio
 
+from services.shared.process.steps import Steps
+
 T = TypeVar("T")
 
 BATCH_SIZE: Final = 64
 """Deleting so many consumers takes up to 10 ms, and another account's request waits for a few such turns."""
 PAGE_SIZE: Final = 256
 """The consumers that one query to the stream worker returns."""
+
+
+async def run_steps(steps: Steps[T]) -> T:
+    """Return the result of the steps, and let other tasks run between them."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        await trio.lowlevel.checkpoint()
 
 
 async def for_each_batch(

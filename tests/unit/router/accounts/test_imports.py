@@ -13,6 +13,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
 from services.shared.config.options.node import Options
+from services.shared.process.steps import run_at_once
 from services.shared.telemetry.log import Logger
 from tests.kit.stepped_engine import SteppedEngine
 
@@ -35,7 +36,7 @@ IMPORTER = AccountOptions(
 
 
 def test_import_uses_response_settings_of_export() -> None:
-    assert imports_by_account(Options(accounts=(EXPORTER, IMPORTER))) == {
+    assert run_at_once(imports_by_account(Options(accounts=(EXPORTER, IMPORTER)))) == {
         "I": AccountImports(
             streams=(ResolvedStreamImport("E", "s.*.*", "x.$2.$1"),),
             services=(
@@ -44,7 +45,7 @@ def test_import_uses_response_settings_of_export() -> None:
             ),
         )
     }
-    assert imports_by_account(Options(accounts=(EXPORTER,))) == {}
+    assert run_at_once(imports_by_account(Options(accounts=(EXPORTER,)))) == {}
 
 
 class RecordingEngine(SteppedEngine):

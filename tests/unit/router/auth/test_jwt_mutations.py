@@ -22,6 +22,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import verify_jwt
+from services.shared.process.steps import run_at_once
 from tests.kit.jwt_mutations import mutate_claims, mutate_text, resign
 from tests.kit.jwt_samples import (
     EXPORTER,
@@ -66,7 +67,7 @@ def is_admitted(options: Options, jwt: str) -> bool:
 
 
 def has_stream_import(options: Options) -> bool:
-    return any(imports.streams for imports in imports_by_account(options).values())
+    return any(imports.streams for imports in run_at_once(imports_by_account(options)).values())
 
 
 def forgeries(token: str, kind: str, *, count: int) -> Iterator[str]:
