@@ -6,10 +6,11 @@ the reason.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore, StoreFullError
@@ -17,7 +18,14 @@ from services.shared.config.jwt.account_claims import build_account_options
 from services.shared.config.jwt.active_accounts import cache_parsed
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.identity.errors import SUPERSEDED, ClaimsError
-from services.shared.identity.jwt_validation import ANY_KIND, Claims, get_strings, verify_jwt
+from services.shared.identity.jwt_validation import (
+    ANY_KIND,
+    Claims,
+    decode_unverified,
+    get_claim,
+    get_strings,
+    verify_jwt,
+)
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.system.server_info import ServerBlock
 from services.shared.wire.json_text import encode_json
@@ -97,12 +105,21 @@ class ClaimsHandler:
             return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
         return ClaimsResult(account=account, message=self._profile.updated, changes=changes)
 
+    def make_durable(self, results: Sequence[ClaimsResult]) -> Sequence[ClaimsResult]:
+        """Sync the store after a batch, and return its results. None of them is a success if that fails."""
+        try:
+            self._store.sync()
+        except OSError as error:
+            return [replace(result, error=result.error or f"{self._profile.failed} - {error}") for result in results]
+        return results
+
     def is_superseded(self, token: str, *, account: str) -> bool:
         """Anyone can keep a copy of an older JWT, and storing it would undo a revocation. A cache may evict a JWT in use."""
-        current = _try_decode(self._store.tokens.get(account) or self._active_token(account))
-        if current is None or current.issuer not in self._operators.issuers:
-            return False
-        return verify_jwt(token, "account").issued_s < current.issued_s
+        stored = self._store.tokens.get(account) or self._active_token(account)
+        if not stored or _read_issue_time_s(token) >= _read_issue_time_s(stored):
+            return False  # This is the usual case, and needs no further check of a signature.
+        current = _try_decode(stored)
+        return current is not None and current.issuer in self._operators.issuers
 
     def validate(self, token: str, *, expected_account: str = "") -> ClaimsResult:
         """Check that a JWT is trusted and supported. The result has its account and any error."""
@@ -196,6 +213,14 @@ class ClaimsHandler:
         if self.system_account in accounts:
             raise ClaimsError("not allowed to delete system account")
         return accounts
+
+
+def _read_issue_time_s(token: str) -> int:
+    """Return when a JWT claims to have been issued, or 0 if it is malformed."""
+    try:
+        return get_claim(decode_unverified(token), "iat", int)
+    except (ClaimsError, IndexError):
+        return 0
 
 
 def _try_decode(token: str) -> Claims | None:

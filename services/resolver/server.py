@@ -284,14 +284,16 @@ class Resolver:
 
     async def _on_messages(self, messages: Sequence[Message]) -> None:
         """Handle a batch of requests, activating all changes together before responding."""
-        outcomes = [(message.reply, outcome) for message in messages if (outcome := self._handle(message)) is not None]
+        with self._store.batch():
+            handled = [(message.reply, result) for message in messages if (result := self._handle(message)) is not None]
+        outcomes = self._handler.make_durable([result for _, result in handled])
         changes: dict[str, str] = {}
-        for _, outcome in outcomes:
+        for outcome in outcomes:
             changes |= outcome.changes
         error = DESCRIPTION
         with Boundary(self._log, "an account update"):
             error = await self._loader.apply(changes)
-        for reply, outcome in outcomes:
+        for (reply, _), outcome in zip(handled, outcomes, strict=True):
             if reply:
                 response = ClaimsResult(account=outcome.account, error=error) if error and outcome.changes else outcome
                 self._link.publish(reply, self._handler.encode_response(response))

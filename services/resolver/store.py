@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import reduce
 from operator import xor
 from typing import Final
 
 from services.shared.config.options.operators import ResolverDirectory
+from services.shared.files.atomic_write import fsync_directory
 from services.shared.files.jwt_store import delete_jwt_file, read_deleted_jwt, read_jwt_files, write_jwt_file
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import decode_unverified, get_claim
@@ -33,6 +35,8 @@ class ClaimsStore:
         self._tokens: dict[str, str] = {}
         self._expires_s: dict[str, float] = {}
         self._digest = 0
+        self._is_batching = False
+        self._needs_sync = False
         self.reload()
 
     def reload(self) -> None:
@@ -69,6 +73,21 @@ class ClaimsStore:
             self._expires_s[account] = _read_expiry_s(self._tokens[account])
         return [account for account in self._tokens if self._expires_s[account] >= now_s]
 
+    @contextmanager
+    def batch(self) -> Iterator[None]:
+        """Let the JWTs that are put in the block share one fsync of the directory. They are durable only after `sync`."""
+        self._is_batching = True
+        try:
+            yield
+        finally:
+            self._is_batching = False
+
+    def sync(self) -> None:
+        """Make the JWTs of earlier batches durable. May raise OSError."""
+        if self._needs_sync and self._directory is not None:
+            fsync_directory(self._directory.path)
+            self._needs_sync = False
+
     def put(self, account: str, token: str, *, is_preloaded: bool = False) -> bool:
         """Store a JWT and return whether it changed. May raise StoreFullError or OSError."""
         if self._tokens.get(account) == token:
@@ -77,7 +96,8 @@ class ClaimsStore:
         if directory is not None:
             if directory.limit and not is_preloaded and account not in self._tokens:
                 self._ensure_capacity(directory)
-            write_jwt_file(directory.path, account, token)
+            write_jwt_file(directory.path, account, token, syncs_directory=not self._is_batching)
+            self._needs_sync = self._is_batching
         self._forget(account)
         self._tokens[account] = token
         self._digest ^= _hash(token)

@@ -23,10 +23,10 @@ def write_checksummed(path: str, text: str) -> bool:
     return write_atomically(path, f"{hashlib.sha256(data).hexdigest()}\n".encode() + data)
 
 
-def write_atomically(path: str, data: bytes) -> bool:
+def write_atomically(path: str, data: bytes, *, syncs_directory: bool = True) -> bool:
     """Atomically replace a file with `data`, and fsync the file and its directory.
 
-    Return whether the file existed. May raise OSError.
+    Without `syncs_directory`, the caller must fsync the directory. Return whether the file existed. May raise OSError.
     """
     temp_path = f"{path}.new"
     fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, _MODE)
@@ -36,7 +36,8 @@ def write_atomically(path: str, data: bytes) -> bool:
         os.fsync(fd)
     existed = os.path.exists(path)
     os.replace(temp_path, path)
-    fsync_directory(os.path.dirname(path))
+    if syncs_directory:
+        fsync_directory(os.path.dirname(path))
     return existed
 
 

@@ -53,9 +53,9 @@ def decode_jwt(raw: bytes) -> str:
     return "".join(line for line in lines if not (line.startswith("---") and " " in line))
 
 
-def write_jwt_file(directory: str, account: str, token: str) -> None:
-    """Write a JWT atomically and fsync it. May raise OSError."""
-    write_atomically(os.path.join(directory, account + _SUFFIX), token.encode())
+def write_jwt_file(directory: str, account: str, token: str, *, syncs_directory: bool = True) -> None:
+    """Write a JWT atomically and fsync it, as `write_atomically` does. May raise OSError."""
+    write_atomically(os.path.join(directory, account + _SUFFIX), token.encode(), syncs_directory=syncs_directory)
 
 
 def delete_jwt_file(directory: str, account: str, *, hard_delete: bool) -> None:
