@@ -25,6 +25,7 @@ from services.router.auth.jwt_validation import (
 )
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
 from services.router.auth.result import Authorized, UserIdentity
+from services.shared.config.options.accounts import AccountClaims
 from services.shared.identity.claim_rules import is_revoked_alike
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
@@ -92,16 +93,13 @@ def _is_same_for_user(old: Account, new: Account, subject: str) -> bool:
     """Return whether the accounts differ only in ways that cannot change the validation of this user's JWT."""
     if old.claims is None or new.claims is None:
         return False
-    claims = replace(
-        old.claims,
-        jwt=new.claims.jwt,
-        issued_s=new.claims.issued_s,
-        revocations=new.claims.revocations,
-        activations=new.claims.activations,
-        inactive_imports=new.claims.inactive_imports,
-    )
-    updated = replace(old, claims=claims, max_connections=new.max_connections, max_leafnodes=new.max_leafnodes)
-    return updated == new and is_revoked_alike(old.claims.revocations, new.claims.revocations, subject)
+    is_same = _without_unrelated(old, old.claims) == _without_unrelated(new, new.claims)
+    return is_same and is_revoked_alike(old.claims.revocations, new.claims.revocations, subject)
+
+
+def _without_unrelated(account: Account, claims: AccountClaims) -> Account:
+    claims = replace(claims, jwt="", issued_s=0, revocations=(), activations=(), inactive_imports=())
+    return replace(account, claims=claims, max_connections=0, max_leafnodes=0)
 
 
 def _server_limits(directory: AuthDirectory) -> tuple[int, int]:

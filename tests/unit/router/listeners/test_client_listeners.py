@@ -64,8 +64,8 @@ class RunningRouter:
         """Return the next (level, message) log entry."""
         return await self._log_reader.receive()
 
-    def reload(self, options: Options) -> None:
-        self.router.reload(options, loaded_ns=1)
+    async def reload(self, options: Options) -> None:
+        await self.router.reload(options, loaded_ns=1)
 
     async def stream(self, name: str = NATS_LISTENER) -> trio.SocketStream:
         return await trio.open_tcp_stream("127.0.0.1", self.ports[name])
@@ -204,11 +204,11 @@ async def test_reload_switches_tls_on_and_off(authority: CertificateAuthority) -
     async with running(plain) as router:
         assert "tls_required" not in await read_plaintext_info(await router.stream())
         for _ in range(2):
-            router.reload(replace(plain, tls=tls_options(authority)))
+            await router.reload(replace(plain, tls=tls_options(authority)))
             stream = await wait_for_info(router, tls_required=True)
             peer, lines = await start_tls(stream, authority.client_context())
             await exchange(peer, lines, size=100)
-            router.reload(plain)
+            await router.reload(plain)
             await wait_for_info(router, tls_required=False)
             await peer.send(b"PING\r\n")
             assert await lines.next() == b"PONG", "existing connections must survive the reload"
@@ -221,7 +221,7 @@ async def test_failed_reload_keeps_current_certificates(authority: CertificateAu
         options, tls=replace(options.tls, certificates=(TlsCertificate(cert_file="/x", key_file="/x"),))
     )
     async with running(options) as router:
-        router.reload(missing_files)
+        await router.reload(missing_files)
         assert "open /x: no such file or directory" in (await router.next_log())[1]
         stream = await router.stream()
         await read_plaintext_info(stream)
