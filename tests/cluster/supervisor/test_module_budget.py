@@ -1,0 +1,122 @@
+"""Loaded modules are most of an idle node's memory and start-up time, so each process has a budget of them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import urllib.request
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+from urllib.error import HTTPError
+
+import pytest
+
+from tests.cluster.supervised import DEADLINE_SECONDS, ROOT, eventually
+
+
+class Budget(NamedTuple):
+    """How many modules of natsfleet and of libraries a process may run, besides those that it inherits."""
+
+    own: int
+    libraries: int
+
+
+BUDGETS: Final = {
+    "supervisor": Budget(own=108, libraries=195),
+    "nf-router": Budget(own=183, libraries=5),
+    "nf-jetstream": Budget(own=219, libraries=12),
+    "nf-monitor": Budget(own=51, libraries=110),
+}
+"""Before you raise a budget, see whether a type-only import avoids the new modules."""
+
+RECORDING_LAUNCHER: Final = """\
+import os, sys
+from importlib.machinery import SourceFileLoader
+
+record, execute = sys.argv.pop(1), SourceFileLoader.exec_module
+
+def exec_module(loader, module):
+    with open(record, "a") as file:
+        file.write(f"{os.getpid()} {module.__name__}\\n")
+    execute(loader, module)
+
+SourceFileLoader.exec_module = exec_module
+from services.cli.main import main
+sys.exit(main())
+"""
+
+ModulesByProcess = dict[str, set[str]]
+
+
+class RecordedNode(NamedTuple):
+    """A node that was started without the fork server, whose processes record the modules that they run."""
+
+    pid: int
+    directory: Path
+
+    def read_modules(self) -> ModulesByProcess:
+        children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split()
+        names = {pid: Path(f"/proc/{pid}/comm").read_text().strip() for pid in children}
+        names[str(self.pid)] = "supervisor"
+        modules = defaultdict(set)
+        for pid, module in map(str.split, (self.directory / "modules").read_text().splitlines()):
+            if pid in names:  # The supervisor has discarded the router that it forked first.
+                modules[names[pid]].add(module)
+        return modules
+
+    def status_of(self, path: str) -> int | None:
+        """Return the HTTP status of a monitoring page, or None if the node does not serve its port yet."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            ports = json.loads((self.directory / f"nats-server_{self.pid}.ports").read_text())
+            with opener.open(ports["monitoring"][0] + path, timeout=DEADLINE_SECONDS) as response:
+                return int(response.status)
+        except HTTPError as error:
+            with error:
+                return error.code
+        except (OSError, ValueError):
+            return None
+
+
+@contextmanager
+def healthy_node(directory: Path) -> Iterator[RecordedNode]:
+    """Run a single node with JetStream and a monitoring port."""
+    flags = ["-js", "-a", "127.0.0.1", "-p", "-1", "-m", "-1", "-sd", directory, "--ports_file_dir", directory]
+    command = [sys.executable, "-c", RECORDING_LAUNCHER, directory / "modules", "server", *flags]
+    log = directory / "log"
+    with log.open("wb") as output, subprocess.Popen(command, cwd=ROOT, stderr=output) as process:
+        try:
+            node = RecordedNode(process.pid, directory)
+            eventually(lambda: node.status_of("/healthz") == 200, what=log.read_text)
+            yield node
+        finally:
+            process.terminate()
+
+
+@pytest.fixture(scope="module")
+def modules(tmp_path_factory: pytest.TempPathFactory) -> ModulesByProcess:
+    with healthy_node(tmp_path_factory.mktemp("budget")) as node:
+        # The first heartbeat makes the router load its monitoring pages. This request does so without a wait.
+        assert node.status_of("/varz") == 200
+        return node.read_modules()
+
+
+@pytest.mark.parametrize("process", BUDGETS)
+def test_process_stays_within_its_budget(modules: ModulesByProcess, process: str) -> None:
+    own = {name for name in modules[process] if name.startswith("services.")}
+    libraries = modules[process] - own
+    assert 0 < len(own) <= BUDGETS[process].own, sorted(own)
+    assert len(libraries) <= BUDGETS[process].libraries, sorted(libraries)
+
+
+def test_single_node_loads_no_code_for_server_links(modules: ModulesByProcess) -> None:
+    assert not modules["nf-router"] & {
+        "services.router.leafnodes.registry",
+        "services.shared.cluster.gateways.remote_clusters",
+        "services.shared.cluster.routes.engine_transport",
+        "services.shared.cluster.routes.mesh",
+    }
