@@ -109,7 +109,7 @@ class RaftConnections:
         else:
             session = build_tls_server(pinned).accept()
         # The other router may first have to wait for its JetStream role.
-        with trio.move_on_at(stream.step_deadline(2 * pinned.timeout_ns / 1e9)):
+        with stream.step_limit(2 * pinned.timeout_ns / 1e9):
             return await stream.start_tls(session)
         raise TlsHandshakeError("i/o timeout")
 

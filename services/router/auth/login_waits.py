@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, assert_never
 
 import trio
 
+from services.router.auth.directory import ListenerKind
 from services.router.auth.logins import CalloutAnswer, Facts, Login, Logins
 from services.router.auth.opening_accounts import OpeningAccounts
 from services.router.auth.result import (
@@ -21,7 +22,7 @@ from services.router.auth.result import (
     Rejected,
 )
 from services.shared.engine.native import ForwardingEngine
-from services.shared.identity.password_checks import password_checks
+from services.shared.net.password_checks import password_checks
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
@@ -80,6 +81,10 @@ class AccountLookup:
             self._lookups[account] = _Lookup(trio.Event(), deadline=now + LOOKUP_TIMEOUT_S)
             self._request_lookup(account)
         return self._lookups[account]
+
+
+def _is_urgent(result: AuthResult) -> bool:
+    return isinstance(result, Authorized) and (result.account.is_system or result.listener is ListenerKind.LEAF)
 
 
 class LoginWaits:
@@ -150,7 +155,10 @@ class LoginWaits:
                 await self._opening.wait_for(pending.account)
             case CheckPassword():
                 matches = await password_checks().matches(
-                    stored=pending.hash, provided=pending.password, on_late=partial(self._drop_if_gone, cid)
+                    stored=pending.hash,
+                    provided=pending.password,
+                    on_late=partial(self._drop_if_gone, cid),
+                    is_urgent=_is_urgent(pending.on_success),
                 )
                 facts.password_matches[pending.hash] = matches
             case Delegate():

@@ -108,7 +108,8 @@ _PLACEHOLDER_CLIENTS: Final = {
 class ConnectHandler:
     """Authenticates clients. `on_authorized` receives the handover, the new account and the previous account.
 
-    `on_auth_error` receives a client that failed to authenticate and the reason.
+    `on_auth_error` receives a client that failed to authenticate and the reason. `start_signed_login` receives each
+    first CONNECT that has a JWT or a signature to verify, and may start its login later.
     """
 
     __slots__ = (
@@ -122,6 +123,7 @@ class ConnectHandler:
         "on_auth_error",
         "on_authorized",
         "permission_cache",
+        "start_signed_login",
     )
 
     def __init__(
@@ -144,6 +146,7 @@ class ConnectHandler:
         self.logins = logins
         self.on_authorized: Callable[[Admission, str, str], None] = lambda handover, account, before: None
         self.on_auth_error: Callable[[EventClient, str], None] = lambda client, reason: None
+        self.start_signed_login: Callable[[Login], None] = logins.start
         self._pending: dict[int, PendingClient] = {}
 
     def engine_listener(self, listener: ListenerKind) -> ListenerConfig:
@@ -241,7 +244,10 @@ class ConnectHandler:
             admit=partial(self._admit, client, connect_options, metadata),
             on_rejected=partial(self._on_rejected, client, connect_options),
         )
-        self.logins.start(login)
+        if metadata is None and (connect_options.jwt or connect_options.sig):
+            self.start_signed_login(login)
+        else:
+            self.logins.start(login)
 
     def _current_directory(self) -> AuthDirectory:
         return self.config.directory

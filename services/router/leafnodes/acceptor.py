@@ -6,6 +6,7 @@ sent, so protocol errors and auth timeouts are handled in one place.
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import time
@@ -139,19 +140,18 @@ class LeafAcceptor:
         self, stream: LayeredStream, handover: Admission, *, info_line: bytes, compression: str
     ) -> None:
         """Send INFO, negotiate compression if enabled, and hand the connection over to the engine."""
-        timeout_s = (handover.auth_timeout_ns or 0) / 1e9
-        deadline = stream.step_deadline(timeout_s) if timeout_s else float("inf")
+        timeout_s = (handover.auth_timeout_ns or 0) / 1e9 or math.inf
         buffer = bytearray()  # input that must be passed to the engine, also after a timeout
-        with trio.move_on_at(deadline):
+        with stream.step_limit(timeout_s) as limit:
             await stream.send(info_line)
             if compression not in _COMPRESSION_DISABLED:
                 await self._negotiate_compression(stream, buffer, handover.cid, local=compression)
             if stream.compression:  # CONNECT is a step of its own then.
-                deadline = stream.step_deadline(timeout_s)
+                limit.restart(stream.step_timeout_s(timeout_s))
         if self._connect_handler.find_pending(handover.cid) is None:
             return
         fd, layers = stream.detach(bytes(buffer))
-        remaining_ns = max(1, round((deadline - trio.current_time()) * 1e9)) if timeout_s else 0
+        remaining_ns = max(1, round(limit.left_s * 1e9)) if handover.auth_timeout_ns else 0
         self._engine.adopt(
             fd,
             replace(handover, auth_timeout_ns=remaining_ns),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from functools import partial
 from typing import Final
@@ -26,7 +27,7 @@ from services.router.leafnodes.protocol import (
     parse_hub_info,
 )
 from services.router.leafnodes.registry import LeafPeer, describe_tls
-from services.router.listeners.accept import accept_loop
+from services.router.listeners.accept import WaitingConnections, accept_loop
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.links.dial import ErrorReporting, Link
 from services.shared.cluster.routes.protocol import MalformedLineError
@@ -98,7 +99,8 @@ class LeafnodeService:
                 def on_connection(connection: socket.socket, ip: str, port: int) -> None:
                     nursery.start_soon(self.acceptor.handle_connection, connection, ip, port)
 
-                await accept_loop(listener, on_connection, self._log)
+                with contextlib.closing(WaitingConnections(self._log)) as waiting:
+                    await accept_loop(listener, on_connection, self._log, waiting=waiting, is_urgent=True)
 
     async def dial(self) -> None:
         """Maintain connections to all remotes, including those added by a reload, until cancelled."""

@@ -11,8 +11,6 @@ import os
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-import trio
-
 from services.shared.cluster.links.dial import LinkError, format_socket_error
 from services.shared.cluster.links.tls import LinkTls
 from services.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
@@ -66,14 +64,14 @@ async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) ->
     compress, no_masking = remote.ws_compression, remote.ws_no_masking
     try:
         exchange = upgrade_exchange(url.address, path=url.path, key=key, compress=compress, no_masking=no_masking)
-        with trio.move_on_at(stream.step_deadline(remote.dial_timeout_ns / 1e9)) as timeout:
+        with stream.step_limit(remote.dial_timeout_ns / 1e9) as limit:
             response = await _send_request(stream.transport, exchange)
             negotiated = validate_upgrade(response, key=key, compress=compress, no_masking=no_masking)
     except (HttpError, TlsError) as error:
         raise LinkError(str(error)) from error
     except OSError as error:
         raise LinkError(format_socket_error(error)) from error
-    if timeout.cancelled_caught:
+    if limit.scope.cancelled_caught:
         raise LinkError("websocket handshake failed: i/o timeout")
     layer = WsOptions(
         compress=negotiated.compress,
@@ -99,14 +97,14 @@ async def open_tunnel(stream: LayeredStream, proxy: RemoteProxyOptions, url: Lea
     )
     try:
         exchange = tunnel_exchange(url.address, username=username, password=password)
-        with trio.fail_at(stream.step_deadline(proxy.timeout_ns / 1e9)):
+        with stream.step_limit(proxy.timeout_ns / 1e9) as limit:
             response = await _send_request(stream.transport, exchange)
-    except trio.TooSlowError:
-        raise LinkError("failed to connect to proxy: i/o timeout") from None
     except HttpError as error:
         raise LinkError(f"proxy CONNECT failed: {error}") from error
     except OSError as error:
         raise LinkError(f"proxy CONNECT failed: {format_socket_error(error)}") from error
+    if limit.scope.cancelled_caught:
+        raise LinkError("failed to connect to proxy: i/o timeout")
     if response.status != 200:
         raise LinkError(f"proxy CONNECT failed: {response.status_text}")
     return response.rest

@@ -17,8 +17,9 @@ import trio
 from services.router.auth.directory import ListenerKind
 from services.router.config.compiler import engine_accepts_clients
 from services.router.connections.connect_handler import ConnectHandler
-from services.router.listeners.accept import accept_loop
+from services.router.listeners.accept import WaitingConnections, accept_loop
 from services.router.listeners.client_setup import ClientSetup
+from services.router.listeners.signed_logins import SignedLogins
 from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
 from services.shared.config.options.node import Options
 from services.shared.engine.native import ForwardingEngine
@@ -47,6 +48,7 @@ class ClientListeners:
         "_nursery",
         "_setup",
         "_sockets",
+        "_waiting",
     )
 
     def __init__(
@@ -73,6 +75,10 @@ class ClientListeners:
         self._engine_listeners: list[ListenerKind] = []
         self._handshakers: Handshakers | None = None
         """None until the listeners accept connections."""
+        self._waiting = {listener: WaitingConnections(log) for listener in sockets}
+        signed_logins = SignedLogins(connect_handler=connect_handler, engine=engine, log=log)
+        connect_handler.start_signed_login = signed_logins.submit
+        nursery.start_soon(signed_logins.run, name="signed logins")
 
     def listen(self) -> None:
         """Start listening on all sockets, including those that were only bound so far. May raise OSError."""
@@ -108,6 +114,7 @@ class ClientListeners:
         for listener, fd in self._sockets.items():
             handshaker = handshakers.get(listener)
             if handshaker is None:
+                self._waiting[listener].close()
                 self._engine.add_listener(os.dup(fd), self._connect_handler.engine_listener(listener))
                 self._engine_listeners.append(listener)
             else:
@@ -139,6 +146,8 @@ class ClientListeners:
         for fd in self._sockets.values():
             os.close(fd)
         self._sockets.clear()
+        for waiting in self._waiting.values():
+            waiting.close()
 
     async def wait_closed(self) -> None:
         """Wait after `close` until this process holds no listening socket of these."""
@@ -162,7 +171,7 @@ class ClientListeners:
                 tls = handshaker.config.tls
                 if tls is not None and tls.rate is not None:
                     nursery.start_soon(_log_rate_limited, tls.rate, self._log)
-                await accept_loop(sock, on_connection, self._log)
+                await accept_loop(sock, on_connection, self._log, waiting=self._waiting[handshaker.config.listener])
 
 
 async def _log_rate_limited(rate: HandshakeRateLimiter, log: Logger) -> None:

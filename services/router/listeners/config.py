@@ -64,7 +64,8 @@ def _client_tls(tls: TlsOptions, options: Options, checks: ChecksFor) -> TlsList
 
 def compile_leafnode_tls(tls: TlsOptions, checks: ChecksFor) -> TlsListenerConfig:
     """Compile the leafnode listener's TLS settings. Raise ValueError if they are invalid."""
-    return _listener_tls(tls, tls_mode(tls, allow_non_tls=False, proxied=False), checks("Leafnode", tls))
+    mode = tls_mode(tls, allow_non_tls=False, proxied=False)
+    return replace(_listener_tls(tls, mode, checks("Leafnode", tls)), is_urgent=True)
 
 
 def _listener_tls(tls: TlsOptions, mode: TlsMode, checks: HandshakeChecks) -> TlsListenerConfig:

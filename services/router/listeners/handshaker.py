@@ -37,9 +37,10 @@ from services.router.websocket.upgrade import (
 )
 from services.shared.engine.handover import WsOptions
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
-from services.shared.engine.native import TlsError
+from services.shared.engine.native import TlsError, TlsSession
 from services.shared.identity.errors import CertificateError
-from services.shared.net.tls import UNPINNED_TEXT, ByteStream, SecureStream, matches_pins, send_all
+from services.shared.net.handshake_socket import HandshakeSocket
+from services.shared.net.tls import UNPINNED_TEXT, SecureStream, matches_pins, send_all
 from services.shared.role_link.console import Visitor
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
@@ -52,13 +53,16 @@ BROWSER_FRAME_BYTES: Final = 4096
 """Maximum size of a frame sent to a browser."""
 
 
-async def upgrade(stream: ByteStream, rules: UpgradeRules, *, received: bytes = b"") -> UpgradeAccepted | str:
+async def upgrade(
+    connection: socket.socket, rules: UpgradeRules, *, tls: TlsSession | None, received: bytes
+) -> UpgradeAccepted | str:
     """Run the upgrade and return its result or an error message. Raise OSError if the connection fails.
 
     `received` is input that has been read already.
     """
-    machine = UpgradeMachine(rules)
-    with trio.move_on_after(rules.options.handshake_timeout_ns / 1e9 or DEFAULT_TIMEOUT_S):
+    machine, raw = UpgradeMachine(rules), HandshakeSocket(connection)
+    stream = raw if tls is None else SecureStream(raw, tls)
+    with raw.time_limit(rules.options.handshake_timeout_ns / 1e9 or DEFAULT_TIMEOUT_S):
         while True:
             data, received = received or await stream.recv(READ_BYTES), b""
             if not data:
@@ -149,7 +153,7 @@ class Handshaker:
         try:
             if self.config.tls is not None:
                 return await self._negotiate_tls(connection, client, info_line)
-            header = await receive_proxy_header(trio.socket.from_stdlib_socket(connection), info_line=info_line)
+            header = await receive_proxy_header(HandshakeSocket(connection), info_line=info_line)
         except ProxyHeaderError as error:
             self._log.warn(f"Error reading PROXY protocol header from {client.ip}:{client.port}: {error}")
             self._setup.record_failure(client, CloseReason.PROTOCOL_VIOLATION, now_ns=time.time_ns())
@@ -165,12 +169,9 @@ class Handshaker:
             return
         if result.source is not None:
             client = replace(client, ip=result.source.ip, port=result.source.port)
-        stream, session = trio.socket.from_stdlib_socket(connection), None
-        if isinstance(result, Plaintext):
-            outcome = await upgrade(stream, rules, received=result.received)
-        else:
-            session = result.session
-            outcome = await upgrade(SecureStream(stream, session), rules)
+        session = None if isinstance(result, Plaintext) else result.session
+        received = result.received if isinstance(result, Plaintext) else b""
+        outcome = await upgrade(connection, rules, tls=session, received=received)
         if isinstance(outcome, str):
             self._log.error(f"{client.log_prefix} - websocket handshake error: {outcome}")
             return
@@ -186,7 +187,8 @@ class Handshaker:
             # Lazy import: only needed for leafnodes over WebSocket.
             from services.shared.net.layered_stream import LayeredStream
 
-            await self._setup.hand_over_leaf(LayeredStream(stream, tls=session), client, websocket)
+            stream = LayeredStream(trio.socket.from_stdlib_socket(connection), tls=session)
+            await self._setup.hand_over_leaf(stream, client, websocket)
             return
         info_line = self._setup.initial_info(client)
         self._setup.hand_over(connection, client, info_line=info_line, tls=session, websocket=websocket)

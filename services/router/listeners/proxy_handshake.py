@@ -4,22 +4,23 @@ from __future__ import annotations
 
 from typing import Final
 
-import trio
-
 from services.router.listeners.proxy_protocol import Incomplete, ProxyHeader, ProxyHeaderError, parse_proxy_header
-from services.shared.net.tls import READ_BYTES, ByteStream, send_all
+from services.shared.net.handshake_socket import HandshakeSocket
+from services.shared.net.tls import READ_BYTES, send_all
 
 HEADER_TIMEOUT_S: Final = 5.0
 
 
-async def receive_proxy_header(stream: ByteStream, *, info_line: bytes = b"", received: bytes = b"") -> ProxyHeader:
+async def receive_proxy_header(
+    stream: HandshakeSocket, *, info_line: bytes = b"", received: bytes = b""
+) -> ProxyHeader:
     """Send `info_line`, then read the PROXY header, starting with the bytes in `received`.
 
     Raise ProxyHeaderError on an invalid header, EOF or timeout, and OSError on a socket error.
     """
     buffer = bytearray(received)
     missing = "protocol version"
-    with trio.move_on_after(HEADER_TIMEOUT_S):
+    with stream.time_limit(HEADER_TIMEOUT_S):
         if info_line:
             await send_all(stream, info_line)
         while True:

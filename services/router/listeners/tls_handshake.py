@@ -18,11 +18,11 @@ from services.router.listeners.proxy_protocol import SourceAddress
 from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.shared.engine.native import TlsServer, TlsSession
+from services.shared.net.handshake_socket import HandshakeSocket
 from services.shared.net.layered_stream import allowance_s
 from services.shared.net.tls import (
     NO_CHECKS,
     READ_BYTES,
-    ByteStream,
     HandshakeChecks,
     TlsHandshakeError,
     send_all,
@@ -35,37 +35,11 @@ from services.shared.wire.close_reasons import CloseReason
 TIMEOUT_TEXT: Final = "TLS handshake timeout"
 
 
-class HandshakeSocket:
-    """A `ByteStream` whose `recv` waits before it reads, and whose `send` is a checkpoint only if it has to wait."""
-
-    __slots__ = ("_socket",)
-
-    def __init__(self, connection: socket.socket) -> None:
-        self._socket = connection
-
-    async def recv(self, bufsize: int, /) -> bytes:
-        while True:
-            await trio.lowlevel.wait_readable(self._socket)
-            try:
-                return self._socket.recv(bufsize, socket.MSG_DONTWAIT)
-            except BlockingIOError:
-                continue
-
-    async def send(self, data: bytes, /) -> int:
-        while not (sent := self.send_nowait(data)) and data:
-            await trio.lowlevel.wait_writable(self._socket)
-        return sent
-
-    def send_nowait(self, data: bytes) -> int:
-        """Send what fits into the socket's buffer and return its length."""
-        try:
-            return self._socket.send(data, socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            return 0
-
-
 class TlsListenerConfig(Struct, frozen=True, kw_only=True):
-    """A listener's TLS settings. `rate` is None unless `connection_rate_limit` is set."""
+    """A listener's TLS settings. `rate` is None unless `connection_rate_limit` is set.
+
+    The handshakes of a listener that `is_urgent` go before those of clients.
+    """
 
     server: TlsServer
     mode: TlsMode
@@ -73,6 +47,7 @@ class TlsListenerConfig(Struct, frozen=True, kw_only=True):
     rate: HandshakeRateLimiter | None = None
     checks: HandshakeChecks = NO_CHECKS
     pinned_certs: tuple[str, ...] = ()
+    is_urgent: bool = False
 
     def for_slow_links(self, connection: socket.socket) -> TlsListenerConfig:
         """Extend the timeout by the allowance for the round trip, for a connection that may be a leafnode."""
@@ -159,29 +134,34 @@ async def _try_send(stream: HandshakeSocket, data: bytes, *, timeout_s: float) -
     try:
         if not (data := data[stream.send_nowait(data) :]):
             return True
-        with trio.move_on_after(timeout_s) as timeout:
+        with stream.time_limit(timeout_s) as limit:
             await send_all(stream, data)
     except OSError:
         return False
-    return not timeout.cancelled_caught
+    return not limit.scope.cancelled_caught
 
 
-async def _receive_first_bytes(stream: ByteStream, *, timeout_s: float) -> bytes:
+async def _receive_first_bytes(stream: HandshakeSocket, *, timeout_s: float) -> bytes:
     """Return the first bytes received, or empty bytes on timeout or disconnect. The next read detects a disconnect."""
     try:
-        with trio.move_on_after(timeout_s):
+        with stream.time_limit(timeout_s):
             return await stream.recv(READ_BYTES)
     except OSError:
         pass
     return b""
 
 
-async def _run_handshake(stream: ByteStream, config: TlsListenerConfig, progress: Progress) -> HandshakeResult:
-    session = config.server.accept()
+async def _run_handshake(stream: HandshakeSocket, config: TlsListenerConfig, progress: Progress) -> HandshakeResult:
+    session, timeout_s = config.server.accept(), config.timeout_ns / 1e9
     try:
-        with trio.move_on_after(config.timeout_ns / 1e9) as timeout:
+        with trio.move_on_after(timeout_s) as timeout:
             await config.checks.before_accept(config.server)
-            await tls_handshake(stream, session, progress.received)
+        if not timeout.cancelled_caught:
+            with stream.time_limit(timeout_s) as limit:
+                timeout = limit.scope
+                await tls_handshake(
+                    stream, session, progress.received, is_urgent=config.is_urgent, has_hung_up=stream.has_hung_up
+                )
         if not timeout.cancelled_caught:
             await config.checks.after_handshake(session, accepted_by=config.server)
     except TlsHandshakeError as error:

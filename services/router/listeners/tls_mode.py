@@ -12,9 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from services.shared.config.options.tls import TlsOptions
-
-HANDSHAKE_RECORD: Final = 0x16
-"""First byte of a TLS client's first record."""
+from services.shared.net.tls import HANDSHAKE_RECORD
 
 
 class Step(Enum):

@@ -1,20 +1,24 @@
-"""Runs the key exchanges and signatures of simultaneous TLS handshakes in threads, beside the event loop.
+"""Runs the key exchanges and signatures of TLS handshakes in small batches, those between servers first.
 
-A few handshakes run in place, which is cheaper than a thread switch. While the threads are behind, listeners leave new
-connections in the kernel's backlog, where no handshake timeout is running yet.
+A batch runs in a thread if it is worth the switch and there is a processor to spare. While batches are waiting,
+listeners begin no more handshakes.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from typing import Final
 
 import trio
 
+from services.shared.net.turns import Turns
+from services.shared.process.resource_limits import cpu_limit
+
 THREAD_BATCH_MIN: Final = 4
-BACKLOG_MAX: Final = 64
-"""Number of unfinished steps above which listeners stop accepting."""
+BATCH_MAX: Final = 8
+"""Bounds the time for which a batch holds up the event loop or an urgent handshake."""
+BACKLOG_MAX: Final = 2 * BATCH_MAX
+"""Number of unfinished steps for each thread, above which listeners begin no more handshakes."""
 
 
 class _Batch:
@@ -33,22 +37,39 @@ class _Batch:
                 self.errors[index] = error
 
 
+class _Lane:
+    """The steps of one urgency. `next` is the batch that still takes steps."""
+
+    __slots__ = ("backlog", "is_urgent", "next", "progress")
+
+    def __init__(self, *, is_urgent: bool) -> None:
+        self.is_urgent = is_urgent
+        self.next = _Batch()
+        self.backlog = 0
+        self.progress = trio.lowlevel.ParkingLot()
+
+
 class HandshakeBatches:
-    """Collects the steps that are submitted in one iteration of the event loop. A step must release the GIL."""
+    """Collects steps into batches. A step must release the GIL. Without `threads`, all batches run in the event loop."""
 
     def __init__(self, *, threads: int) -> None:
-        self._limiter = trio.CapacityLimiter(threads)
-        self._next = _Batch()
-        self._backlog = 0
-        self._progress = trio.lowlevel.ParkingLot()
+        self._has_threads = threads > 0
+        self._limiter = trio.CapacityLimiter(max(threads, 1))
+        self._turns = Turns(max(threads, 1))
+        self._backlog_max = BACKLOG_MAX * max(threads, 1)
+        self._lanes = {is_urgent: _Lane(is_urgent=is_urgent) for is_urgent in (False, True)}
 
-    async def run(self, step: Callable[[], None]) -> None:
+    async def run(self, step: Callable[[], None], *, is_urgent: bool = False) -> None:
         """Run `step` and raise its exception, if any. A cancellation takes effect after the step."""
-        batch, index = self._next, len(self._next.steps)
+        lane = self._lanes[is_urgent]
+        if len(lane.next.steps) == BATCH_MAX:
+            lane.next = _Batch()
+        batch, index = lane.next, len(lane.next.steps)
         batch.steps.append(step)
-        self._backlog += 1
+        lane.backlog += 1
         if index == 0:
-            await self._lead(batch)
+            with trio.CancelScope(shield=True):
+                await self._lead(batch, lane)
         else:
             try:
                 await batch.done.wait()
@@ -59,21 +80,24 @@ class HandshakeBatches:
         if index in batch.errors:
             raise batch.errors.pop(index)
 
-    async def wait_for_capacity(self) -> None:
-        while self._backlog > BACKLOG_MAX:
-            await self._progress.park()
+    async def wait_for_capacity(self, *, is_urgent: bool = False) -> None:
+        """Wait while too many steps of this urgency are unfinished."""
+        lane = self._lanes[is_urgent]
+        while lane.backlog > self._backlog_max:
+            await lane.progress.park()
 
-    async def _lead(self, batch: _Batch) -> None:
-        await trio.lowlevel.cancel_shielded_checkpoint()
-        self._next = _Batch()
-        if len(batch.steps) < THREAD_BATCH_MIN:
-            batch.run()
-        else:
-            with trio.CancelScope(shield=True):
+    async def _lead(self, batch: _Batch, lane: _Lane) -> None:
+        async with self._turns.take(is_urgent=lane.is_urgent):
+            await trio.lowlevel.checkpoint()  # The other steps of this iteration of the event loop join the batch.
+            if lane.next is batch:
+                lane.next = _Batch()
+            if self._has_threads and len(batch.steps) >= THREAD_BATCH_MIN:
                 await trio.to_thread.run_sync(batch.run, limiter=self._limiter)
-        self._backlog -= len(batch.steps)
+            else:
+                batch.run()
+        lane.backlog -= len(batch.steps)
         batch.done.set()
-        self._progress.unpark_all()
+        lane.progress.unpark_all()
 
 
 _current: Final = trio.lowlevel.RunVar[HandshakeBatches | None]("handshake batches", default=None)
@@ -82,6 +106,6 @@ _current: Final = trio.lowlevel.RunVar[HandshakeBatches | None]("handshake batch
 def handshake_batches() -> HandshakeBatches:
     """Return the instance that all listeners of this event loop share."""
     if (batches := _current.get()) is None:
-        batches = HandshakeBatches(threads=max(len(os.sched_getaffinity(0)) - 1, 1))
+        batches = HandshakeBatches(threads=cpu_limit() - 1)
         _current.set(batches)
     return batches

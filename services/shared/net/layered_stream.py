@@ -6,7 +6,6 @@ releases the socket and sessions for the engine. The caller handles negotiation,
 
 from __future__ import annotations
 
-import socket
 import struct
 from collections.abc import Sequence
 from typing import Final
@@ -15,6 +14,7 @@ import trio
 
 from services.shared.engine.layers import Layers
 from services.shared.engine.native import S2Error, S2Session, TlsError, TlsSession, WebsocketError, WebsocketSession
+from services.shared.net.handshake_socket import Connection, HandshakeSocket, TimeLimit, read_tcp_info
 from services.shared.net.tls import ByteStream, SecureStream, send_all, tls_handshake
 
 ROUND_TRIPS: Final = 3
@@ -26,13 +26,10 @@ _RTT_FIELD: Final = struct.Struct("68xI")
 READ_BYTES: Final = 64 << 10
 
 
-def allowance_s(connection: socket.socket | trio.socket.SocketType, *, observed_s: float = 0.0) -> float:
+def allowance_s(connection: Connection, *, observed_s: float = 0.0) -> float:
     """Return the time to add to a deadline. `observed_s` is a delay that the kernel may not see, as behind a proxy."""
-    try:
-        (rtt_us,) = _RTT_FIELD.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RTT_FIELD.size))
-    except (OSError, struct.error):
-        rtt_us = 0  # The kernel does not measure this socket.
-    return min(ROUND_TRIPS * max(float(rtt_us) / 1e6, observed_s), ALLOWANCE_MAX_S)
+    rtt_s = read_tcp_info(connection, _RTT_FIELD) / 1e6
+    return min(ROUND_TRIPS * max(rtt_s, observed_s), ALLOWANCE_MAX_S)
 
 
 class LayerError(ConnectionError):
@@ -42,14 +39,15 @@ class LayerError(ConnectionError):
 class LayeredStream:
     """A layered connection. The caller owns the socket. A `tls` session passed in must have completed its handshake."""
 
-    __slots__ = ("_first_input_s", "_framing", "_opened", "_s2", "_secure", "_socket", "tls")
+    __slots__ = ("_first_input_s", "_framing", "_opened", "_raw", "_s2", "_secure", "_socket", "tls")
 
     def __init__(self, socket: trio.socket.SocketType, *, tls: TlsSession | None = None) -> None:
         self._socket = socket
+        self._raw = HandshakeSocket(socket)
         self._opened = trio.current_time()
         self._first_input_s = 0.0
         self.tls = tls
-        self._secure = None if tls is None else SecureStream(socket, tls)
+        self._secure = None if tls is None else SecureStream(self._raw, tls)
         self._framing: WebsocketSession | None = None
         self._s2: S2Session | None = None
 
@@ -61,16 +59,23 @@ class LayeredStream:
     @property
     def transport(self) -> ByteStream:
         """The TLS stream or raw socket, used for the HTTP upgrade."""
-        return self._secure or self._socket
+        return self._secure or self._raw
 
-    def step_deadline(self, timeout_s: float) -> float:
-        """Return the deadline of a handshake step that starts now. It is later on a link with a long round trip."""
-        return trio.current_time() + timeout_s + allowance_s(self._socket, observed_s=self._first_input_s)
+    def step_timeout_s(self, timeout_s: float) -> float:
+        """Return the time for a handshake step. It is longer than `timeout_s` on a link with a long round trip."""
+        return timeout_s + allowance_s(self._socket, observed_s=self._first_input_s)
+
+    def step_limit(self, timeout_s: float) -> TimeLimit:
+        """Limit the time for which a handshake step waits for the peer."""
+        return self._raw.time_limit(self.step_timeout_s(timeout_s))
+
+    def has_hung_up(self) -> bool:
+        return self._raw.has_hung_up()
 
     async def start_tls(self, session: TlsSession, received: bytes = b"") -> None:
         """Run the TLS handshake; `received` is input already read. Raise TlsHandshakeError on failure."""
-        await tls_handshake(self._socket, session, received)
-        self.tls, self._secure = session, SecureStream(self._socket, session)
+        await tls_handshake(self._raw, session, received, is_urgent=True, has_hung_up=self.has_hung_up)
+        self.tls, self._secure = session, SecureStream(self._raw, session)
 
     def start_websocket(self, session: WebsocketSession, received: bytes = b"") -> None:
         """Enable WebSocket framing; `received` is input read past the upgrade. May raise LayerError."""
@@ -112,7 +117,7 @@ class LayeredStream:
         """Shut down the sending side."""
         if self.tls is not None:
             self.tls.close_notify()
-            await send_all(self._socket, self.tls.take_output())
+            await send_all(self._raw, self.tls.take_output())
         self._socket.shutdown(trio.socket.SHUT_WR)
 
     def detach(self, unread: bytes) -> tuple[int, Layers]:
@@ -160,7 +165,7 @@ class LayeredStream:
 
     async def _recv_transport(self) -> bytes:
         if self._secure is None:
-            return await self._socket.recv(READ_BYTES)
+            return await self._raw.recv(READ_BYTES)
         try:
             return await self._secure.recv(READ_BYTES)
         except TlsError as error:

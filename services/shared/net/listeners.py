@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-BACKLOG_CONNECTIONS: Final = 4_096
+BACKLOG_CONNECTIONS: Final = 65_535
 """The kernel caps this at net.core.somaxconn."""
 BIND_TIMEOUT_NS: Final = 250_000_000
 """How long to retry a port that is in use.

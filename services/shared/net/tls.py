@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 LinkKind: TypeAlias = Literal["Client", "Router", "Gateway", "Leafnode"]
 """A kind of connection, as nats-server names it in logs and events."""
 UNPINNED_TEXT: Final = "a reload has removed the certificate from pinned_certs during the handshake"
+HANDSHAKE_RECORD: Final = 0x16
+"""First byte of a TLS client's first record."""
 READ_BYTES: Final = 16_384
 """Large enough for a client's whole handshake flight."""
 
@@ -30,7 +32,7 @@ class HandshakeChecks(Protocol):
     """The steps for the connections of one `tls` block. Each raises TlsHandshakeError to reject the connection."""
 
     async def before_accept(self, server: TlsServer) -> None:
-        """Give `server` current staples. This counts towards the TLS timeout."""
+        """Give `server` current staples. This may take as long as the TLS timeout."""
 
     async def after_handshake(self, session: TlsSession, *, accepted_by: TlsServer | None) -> None:
         """Check the peer's certificates, with a timeout of its own. `accepted_by` is None for an outbound session."""
@@ -117,17 +119,32 @@ def build_tls_client(options: TlsOptions) -> TlsClient:
     )
 
 
-async def tls_handshake(stream: ByteStream, session: TlsSession, received: bytes = b"") -> None:
+async def tls_handshake(
+    stream: ByteStream,
+    session: TlsSession,
+    received: bytes = b"",
+    *,
+    is_urgent: bool = False,
+    has_hung_up: Callable[[], bool] = lambda: False,
+) -> None:
     """Run either side of the handshake; `received` is input already read. Raise TlsHandshakeError on failure.
 
-    Application data that follows the handshake stays buffered in the session.
+    Application data that follows the handshake stays buffered in the session. The key exchange goes before those of
+    clients if it `is_urgent`, and is left out for a client that `has_hung_up` when its turn comes.
     """
+
+    def exchange_keys() -> None:
+        if not session.is_client and received[0] == HANDSHAKE_RECORD and has_hung_up():
+            raise TlsHandshakeError("EOF", is_disconnect=True)
+        session.receive(received)
+
     try:
-        # A client session starts by sending ClientHello.
-        await send_all(stream, session.take_output())
         while True:
-            if received:
-                await _feed(stream, session, received)
+            if received and session.version:
+                session.receive(received)
+            elif received:  # The first flight causes the key exchange.
+                await handshake_batches().run(exchange_keys, is_urgent=is_urgent)
+            await send_all(stream, session.take_output())  # A client session starts by sending ClientHello.
             if not session.handshaking:
                 return
             received = await stream.recv(READ_BYTES)
@@ -135,21 +152,12 @@ async def tls_handshake(stream: ByteStream, session: TlsSession, received: bytes
                 raise TlsHandshakeError("unexpected EOF" if session.mid_record else "EOF", is_disconnect=True)
     except OSError as error:
         raise TlsHandshakeError((error.strerror or str(error)).lower(), is_disconnect=True) from error
-
-
-async def _feed(stream: ByteStream, session: TlsSession, received: bytes) -> None:
-    try:
-        if session.version:
-            session.receive(received)
-        else:  # The first flight causes the key exchange.
-            await handshake_batches().run(lambda: session.receive(received))
     except TlsError as error:
         try:
             await send_all(stream, session.take_output())
         except OSError:
             pass  # The peer disconnected before the alert was sent.
         raise TlsHandshakeError(str(error), notable=not isinstance(error, NotTlsError)) from error
-    await send_all(stream, session.take_output())
 
 
 async def send_all(stream: ByteStream, data: bytes) -> None:

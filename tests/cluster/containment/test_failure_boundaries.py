@@ -85,7 +85,7 @@ def planted_server(tmp_path, expect_internal_error):
     ("target", "unit", "user"),
     [
         ("router.auth.logins:Logins.decide", "the router's handler of ConnectReceived", "a"),
-        ("shared.identity.password_checks:matches_bcrypt", "a login", "slow"),
+        ("shared.net.password_checks:matches_bcrypt", "a login", "slow"),
     ],
 )
 async def test_client_login(planted_server, dial, login, target, unit, user):

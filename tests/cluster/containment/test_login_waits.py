@@ -9,7 +9,7 @@ import bcrypt
 import pytest
 import trio
 
-from services.shared.identity.password_checks import LATE_S
+from services.shared.net.turns import LATE_S
 from tests.kit.auth_callout import CalloutService, callout_config
 from tests.kit.eventually import eventually
 from tests.kit.leafnode_peer import leaf_peer, leaf_port
@@ -20,7 +20,7 @@ from tests.kit.raw_mqtt import field, packet, raw_mqtt
 from tests.kit.route_peer import route_peer
 from tests.kit.servers import ServerKind, running_server
 
-BCRYPT = "shared.identity.password_checks:matches_bcrypt"
+BCRYPT = "shared.net.password_checks:matches_bcrypt"
 OLD, NEW, REHASHED = (bcrypt.hashpw(password, bcrypt.gensalt(4)).decode() for password in (b"old", b"new", b"old"))
 LOGIN = {"user": "x", "pass": "old"}
 

@@ -1,8 +1,7 @@
-"""Runs a sans-IO handshake over a connection, with a deadline for each step."""
+"""Runs a sans-IO handshake over a connection, with a time limit for each step."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
@@ -11,8 +10,8 @@ import trio
 from services.shared.cluster.links.dial import LinkError
 from services.shared.cluster.links.handshake import CheckPassword, Handshake, Request, StartCompression, StartTls
 from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS
-from services.shared.identity.password_checks import password_checks
 from services.shared.net.layered_stream import LayeredStream
+from services.shared.net.password_checks import password_checks
 
 STEP_TIMEOUT_S: Final = 2.0
 """The default time for the peer to answer, beyond the allowance for the link's round trip."""
@@ -41,17 +40,20 @@ async def run_handshake(
     `received` is input that has been read already.
     """
     timeout_s = STEP_TIMEOUT_S if timeout_ns is None else timeout_ns / 1e9
-    scope = trio.move_on_at(stream.step_deadline(timeout_s if first_timeout_ns is None else first_timeout_ns / 1e9))
     steps = 0
 
     async def send(data: bytes) -> None:
         nonlocal steps
         if data and steps < STEPS_MAX:
             steps += 1
-            scope.deadline = stream.step_deadline(timeout_s)
+            limit.restart(stream.step_timeout_s(timeout_s))
         await stream.send(data)
 
-    with scope:
+    def end_if_gone() -> None:
+        if stream.has_hung_up():
+            limit.scope.cancel()
+
+    with stream.step_limit(timeout_s if first_timeout_ns is None else first_timeout_ns / 1e9) as limit:
         step: _Outcome | Request | None = handshake.receive(received) if received else None
         while True:
             output, handshake.output = handshake.output, b""
@@ -62,9 +64,8 @@ async def run_handshake(
                 step = handshake.receive(data)
             elif isinstance(step, StartTls):
                 assert start_tls is not None, "the caller of a handshake that starts TLS provides for it"
-                scope.deadline = math.inf  # TLS has a timeout of its own.
-                await start_tls(step.received)
-                scope.deadline = stream.step_deadline(timeout_s)
+                await start_tls(step.received)  # TLS has a time limit of its own.
+                limit.restart(stream.step_timeout_s(timeout_s))
                 step = handshake.on_tls_established()
             elif isinstance(step, StartCompression):
                 data = stream.start_compression(step.mode, rtt_thresholds_ns, step.received)
@@ -72,14 +73,14 @@ async def run_handshake(
                 await send(step.info_line)
                 step = handshake.receive(data)
             elif isinstance(step, CheckPassword):
-                step = handshake.on_password_checked(await run_password_check(step))
+                step = handshake.on_password_checked(await run_password_check(step, on_late=end_if_gone))
             else:
                 return step
     return None
 
 
-async def run_password_check(check: CheckPassword) -> bool:
-    return await password_checks().matches(stored=check.hash, provided=check.password)
+async def run_password_check(check: CheckPassword, *, on_late: Callable[[], None] = lambda: None) -> bool:
+    return await password_checks().matches(stored=check.hash, provided=check.password, on_late=on_late, is_urgent=True)
 
 
 async def send_error(stream: LayeredStream, text: str) -> None:

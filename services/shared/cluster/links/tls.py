@@ -83,11 +83,14 @@ class LinkTls(Struct, frozen=True, kw_only=True):
     async def _secure(self, stream: LayeredStream, session: TlsSession, received: bytes) -> None:
         server = None if session.is_client else self.server
         try:
-            with trio.move_on_at(stream.step_deadline(self.timeout_s)) as limit:
+            with trio.move_on_after(stream.step_timeout_s(self.timeout_s)) as staples:
                 if server is not None:
                     await self.checks.before_accept(server)
+            if staples.cancelled_caught:
+                raise TlsHandshakeError("i/o timeout")
+            with stream.step_limit(self.timeout_s) as limit:
                 await stream.start_tls(session, received)
-            if limit.cancelled_caught:
+            if limit.scope.cancelled_caught:
                 raise TlsHandshakeError("i/o timeout")
             await self.checks.after_handshake(session, accepted_by=server)
         except TlsHandshakeError as error:

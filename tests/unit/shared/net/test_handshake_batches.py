@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.shared.net.handshake_batches import BACKLOG_MAX, THREAD_BATCH_MIN, HandshakeBatches
+from services.shared.net.handshake_batches import BACKLOG_MAX, BATCH_MAX, THREAD_BATCH_MIN, HandshakeBatches
 
 
 @pytest.mark.parametrize(("count", "in_place"), [(THREAD_BATCH_MIN - 1, True), (THREAD_BATCH_MIN, False)])
@@ -64,3 +64,16 @@ async def test_listeners_and_cancelled_callers_wait_for_the_threads() -> None:
         finally:
             release.set()
     assert sorted(finished) == ["accept", *["step"] * (BACKLOG_MAX + 1)]
+
+
+@pytest.mark.parametrize("threads", [0, 1])
+async def test_server_neither_waits_nor_queues_behind_clients(threads: int) -> None:
+    batches, order = HandshakeBatches(threads=threads), []
+    async with trio.open_nursery() as nursery:
+        for _ in range(20 * BATCH_MAX):
+            nursery.start_soon(batches.run, lambda: order.append("client"))
+        while not order:
+            await trio.lowlevel.checkpoint()
+        await batches.wait_for_capacity(is_urgent=True)
+        await batches.run(lambda: order.append("server"), is_urgent=True)
+    assert order.index("server") <= 3 * BATCH_MAX

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import threading
+from functools import partial
+
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
-from services.shared.identity import password_checks
-from services.shared.identity.password_checks import PasswordChecks
+from services.shared.net import password_checks
+from services.shared.net.password_checks import PasswordChecks
+from services.shared.net.turns import LATE_S
 
 
 @pytest.fixture
@@ -51,3 +56,29 @@ async def test_password_is_forgotten_when_no_check_waits(checked):
     for _ in range(2):
         assert await checks.matches(stored="right", provided="right")
     assert checked == ["right", "right"]
+
+
+async def test_urgent_and_timely_checks_go_before_late_ones(monkeypatch, mock_clock):
+    checks, release, order = PasswordChecks(threads=1), threading.Event(), []
+
+    def compare(*, stored, provided):
+        order.append(provided)
+        return release.wait()
+
+    monkeypatch.setattr(password_checks, "matches_bcrypt", compare)
+    async with trio.open_nursery() as nursery:
+        for name in ("running", "late", "timely", "urgent"):
+            nursery.start_soon(partial(checks.matches, stored=name, provided=name, is_urgent=name == "urgent"))
+            await wait_all_tasks_blocked()
+            mock_clock.jump(LATE_S if name == "late" else 0)
+        release.set()
+    assert order == ["running", "urgent", "timely", "late"]
+
+
+@pytest.mark.parametrize("cpus", [1, 3])
+async def test_threads_follow_the_cpu_quota(monkeypatch, cpus):
+    sizes = []
+    monkeypatch.setattr(password_checks, "cpu_limit", lambda: cpus)
+    monkeypatch.setattr(password_checks, "PasswordChecks", lambda threads: sizes.append(threads))
+    password_checks.password_checks()
+    assert sizes == [cpus]

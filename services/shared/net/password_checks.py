@@ -1,12 +1,11 @@
 """Runs bcrypt checks in a bounded number of threads, with equal turns for each configured password.
 
 Wrong guesses at one user's password therefore do not delay the logins of other users. A check that is cancelled before
-it starts costs nothing.
+it starts costs nothing. The passwords wait for a thread in the order of a `LoginQueue`.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -14,9 +13,8 @@ from typing import Final
 import trio
 
 from services.shared.identity.passwords import matches_bcrypt, matches_plain
-
-LATE_S: Final = 1.0
-"""A check that has waited this long for its turn may have outlived its client."""
+from services.shared.net.turns import LATE_S, Turns
+from services.shared.process.resource_limits import cpu_limit
 
 
 class _Queue:
@@ -37,15 +35,18 @@ class PasswordChecks:
     """Each connection has at most one check, so the limits on connections bound the queues."""
 
     def __init__(self, *, threads: int) -> None:
-        self._slots = trio.CapacityLimiter(threads)
+        self._slots = Turns(threads)
         # A cancelled check frees its slot at once, but counts here until its thread has finished.
         self._threads = trio.CapacityLimiter(threads)
         self._queues: dict[str, _Queue] = {}
 
-    async def matches(self, *, stored: str, provided: str, on_late: Callable[[], None] = lambda: None) -> bool:
+    async def matches(
+        self, *, stored: str, provided: str, on_late: Callable[[], None] = lambda: None, is_urgent: bool = False
+    ) -> bool:
         """Return whether `provided` matches the hash. Simultaneous logins with the right password share one check.
 
-        `on_late` is called before a check that has waited for `LATE_S`, and may cancel the calling task.
+        `on_late` is called before a check that has waited for `LATE_S`, and may cancel the calling task. A check
+        that `is_urgent` goes before those of other passwords.
         """
         late_at = trio.current_time() + LATE_S
         queue = self._queues.setdefault(stored, _Queue())
@@ -53,7 +54,7 @@ class PasswordChecks:
             return True
         queue.checks += 1
         try:
-            async with queue.turn, self._slots:
+            async with queue.turn, self._slots.take(is_urgent=is_urgent):
                 if queue.has_verified(provided):
                     return True
                 if trio.current_time() >= late_at:
@@ -72,8 +73,8 @@ _current: Final = trio.lowlevel.RunVar[PasswordChecks | None]("password checks",
 
 
 def password_checks() -> PasswordChecks:
-    """Return the instance that all listeners of this event loop share. It has one thread per processor."""
+    """Return the instance that all listeners of this event loop share. It has a thread for each usable processor."""
     if (checks := _current.get()) is None:
-        checks = PasswordChecks(threads=len(os.sched_getaffinity(0)))
+        checks = PasswordChecks(threads=cpu_limit())
         _current.set(checks)
     return checks
