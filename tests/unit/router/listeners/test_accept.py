@@ -50,21 +50,21 @@ class Port:
 
 
 @pytest.fixture
-def port(monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock) -> Iterator[Port]:
+def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
     with ExitStack() as sockets:
         port = Port(sockets)
         monkeypatch.setattr(accept, "input_age_s", lambda connection: port.ages.pop(0))
         yield port
 
 
-async def test_connections_that_can_still_finish_go_first(port: Port) -> None:
+async def test_connections_that_can_still_finish_go_first(port: Port, mock_clock: MockClock) -> None:
     for name, age_s in (("latest", LATE_S + 0.5), ("late", LATE_S), ("first", LATE_S / 2), ("second", 0)):
         port.dial(name, age_s=age_s)
     await port.serve_backlog()
     assert port.begun == ["first", "second", "late", "latest"]
 
 
-async def test_nothing_begins_for_a_client_that_has_given_up(port: Port) -> None:
+async def test_nothing_begins_for_a_client_that_has_given_up(port: Port, mock_clock: MockClock) -> None:
     for name, sent in (("silent", b""), ("TLS", b"\x16\x03\x01"), ("publisher", b"PROXY UNKNOWN\r\nPUB a 0\r\n\r\n")):
         with port.dial(name, age_s=LATE_S) as client:
             client.sendall(sent)
@@ -85,7 +85,7 @@ async def test_abandoned_connections_are_reported_in_total(port: Port, mock_cloc
     assert [call.args[0].rpartition(" ")[2] for call in port.log.warn.call_args_list] == ["1", "2"]
 
 
-async def test_late_connections_begin_a_few_at_a_time_and_outlast_a_reload(port: Port) -> None:
+async def test_late_connections_begin_a_few_at_a_time_and_outlast_a_reload(port: Port, mock_clock: MockClock) -> None:
     for _ in range(5 * STARTS_MAX):
         port.dial("silent", age_s=LATE_S)
     async with trio.open_nursery() as nursery:
@@ -98,7 +98,9 @@ async def test_late_connections_begin_a_few_at_a_time_and_outlast_a_reload(port:
     assert len(port.begun) == 5 * STARTS_MAX
 
 
-async def test_connections_beyond_the_limit_stay_in_the_backlog(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connections_beyond_the_limit_stay_in_the_backlog(
+    port: Port, monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock
+) -> None:
     monkeypatch.setattr(accept, "WAITING_MAX", 2)
     port.waiting = WaitingConnections(port.log)
     for name in "abcd":

@@ -14,6 +14,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from services.router.listeners.signed_logins import SignedLogins
 from services.router.server import Router
 from services.router.startup import ENTROPY_BYTES, build_core
 from services.shared.config.options.listeners import WebsocketOptions
@@ -263,3 +264,15 @@ async def test_corrupt_tls_record_closes_only_that_connection(authority: Certifi
         await read_plaintext_info(stream)
         peer, lines = await start_tls(stream, authority.client_context())
         await exchange(peer, lines, size=100)
+
+
+async def test_only_signed_logins_wait_for_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    waiting: list[object] = []
+    monkeypatch.setattr(SignedLogins, "submit", lambda logins, login: waiting.append(login))
+    async with running(Options()) as router, await router.stream() as signed, await router.stream() as plain:
+        await signed.send_all(b'CONNECT {"nkey":"U","sig":"x","jwt":"x"}\r\n')
+        await eventually(lambda: waiting)
+        await read_plaintext_info(plain)
+        await plain.send_all(b'CONNECT {"verbose":false,"user":"a"}\r\nPING\r\n')
+        assert await Lines(plain.receive_some).next() == b"PONG"
+        assert len(waiting) == 1

@@ -50,6 +50,20 @@ def urgencies(monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock) -> list[bo
     return recorded
 
 
+class SlowStream:
+    """A client that takes a quarter of the timeout to react to what it receives."""
+
+    def __init__(self, connection: trio.socket.SocketType, clock: MockClock) -> None:
+        self._stream, self._clock = trio.SocketStream(connection), clock
+        self.send_all = self._stream.send_all
+
+    async def receive_some(self, max_bytes: int) -> bytes:
+        data = await self._stream.receive_some(max_bytes)
+        self._clock.jump(TIMEOUT_S / 4)
+        await wait_all_tasks_blocked()
+        return bytes(data)
+
+
 async def negotiate(connection: socket.socket, config: TlsListenerConfig) -> HandshakeResult:
     connection.setblocking(False)
     return await negotiate_tls(connection, config, info_line=b"", now_ns=lambda: 0, on_start=lambda: None)
@@ -57,13 +71,13 @@ async def negotiate(connection: socket.socket, config: TlsListenerConfig) -> Han
 
 @pytest.mark.parametrize("kind", ["client", "leafnode", "route"])
 async def test_timeout_does_not_run_during_the_wait_for_a_key_exchange(
-    options: TlsOptions, authority: CertificateAuthority, urgencies: list[bool], kind: str
+    options: TlsOptions, authority: CertificateAuthority, urgencies: list[bool], mock_clock: MockClock, kind: str
 ) -> None:
     ours, theirs = socket.socketpair()
     server = build_tls_server(options)
     with ours, trio.socket.from_stdlib_socket(theirs) as client:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(TlsPeer(trio.SocketStream(client), authority.client_context()).handshake)
+            nursery.start_soon(TlsPeer(SlowStream(client, mock_clock), authority.client_context()).handshake)
             if kind == "route":
                 stream = LayeredStream(trio.socket.from_stdlib_socket(ours))
                 await LinkTls(server=server, timeout_s=TIMEOUT_S).accept(stream)

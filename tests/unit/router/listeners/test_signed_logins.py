@@ -46,11 +46,11 @@ class Burst:
 
 
 @pytest.fixture
-async def burst(mock_clock: MockClock) -> Burst:
+async def burst() -> Burst:
     return Burst()
 
 
-async def test_few_logins_start_at_once_and_the_rest_in_order(burst: Burst) -> None:
+async def test_few_logins_start_at_once_and_the_rest_in_order(burst: Burst, mock_clock: MockClock) -> None:
     assert burst.started == list(range(LOGINS_MAX))
     await burst.finish()
     assert burst.started == list(range(BURST))
@@ -67,7 +67,9 @@ async def test_few_logins_start_at_once_and_the_rest_in_order(burst: Burst) -> N
         (ConnectOptions(jwt="malformed"), False),
     ],
 )
-async def test_system_account_goes_first(burst: Burst, options: ConnectOptions, is_first: bool) -> None:
+async def test_system_account_goes_first(
+    burst: Burst, options: ConnectOptions, is_first: bool, mock_clock: MockClock
+) -> None:
     burst.submit(BURST, options)
     await burst.finish()
     assert burst.started.index(BURST) == (LOGINS_MAX if is_first else BURST)
@@ -84,7 +86,7 @@ async def test_late_client_that_has_hung_up_is_not_verified(burst: Burst, mock_c
     ] * is_late
 
 
-async def test_closed_connection_is_not_verified(burst: Burst) -> None:
+async def test_closed_connection_is_not_verified(burst: Burst, mock_clock: MockClock) -> None:
     burst.handler.pending_client = lambda cid: None
     await burst.finish()
     assert len(burst.started) == LOGINS_MAX
