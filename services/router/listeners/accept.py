@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from services.shared.net.handshake_batches import handshake_batches
 from services.shared.net.handshake_socket import has_hung_up, input_age_s
+from services.shared.net.password_checks import password_checks
 from services.shared.net.tls import HANDSHAKE_RECORD
 from services.shared.net.turns import LATE_S, LoginQueue
 from services.shared.telemetry.log import Logger
@@ -124,7 +125,7 @@ async def accept_loop(
 ) -> None:
     """Call `on_connection(socket, ip, port)` with each accepted, non-blocking socket, until cancelled.
 
-    A listener that `is_urgent` does not wait for the handshakes of clients. The caller closes `waiting`.
+    A listener that `is_urgent` does not wait for the logins of clients. The caller closes `waiting`.
     """
     retry_at = 0.0
     while True:
@@ -135,6 +136,8 @@ async def accept_loop(
                 if retry_at > trio.current_time():
                     await trio.sleep_until(retry_at)
                 await trio.lowlevel.wait_readable(listener)
+        if not is_urgent:
+            await password_checks().pause_if_behind()
         await handshake_batches().wait_for_capacity(is_urgent=is_urgent)
         await trio.lowlevel.checkpoint_if_cancelled()  # A reload or a stop may have come since this task was woken.
         try:

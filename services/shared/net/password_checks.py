@@ -16,6 +16,11 @@ from services.shared.identity.passwords import matches_bcrypt, matches_plain
 from services.shared.net.turns import LATE_S, Turns
 from services.shared.process.resource_limits import cpu_limit
 
+BACKLOG_MAX: Final = 4
+"""Number of passwords that wait for each thread, above which listeners slow down."""
+PAUSE_S: Final = 0.1
+"""Listeners only pause, so that guesses at many passwords cannot lock out the clients that need no check."""
+
 
 class _Queue:
     """The checks against one hash. `verified` is a password that one of them has found correct."""
@@ -39,6 +44,12 @@ class PasswordChecks:
         # A cancelled check frees its slot at once, but counts here until its thread has finished.
         self._threads = trio.CapacityLimiter(threads)
         self._queues: dict[str, _Queue] = {}
+        self._backlog_max = BACKLOG_MAX * threads
+
+    async def pause_if_behind(self) -> None:
+        """Leave the processor to the checks for a moment if many different passwords are waiting."""
+        if self._slots.count_timely() > self._backlog_max:
+            await trio.sleep(PAUSE_S)
 
     async def matches(
         self, *, stored: str, provided: str, on_late: Callable[[], None] = lambda: None, is_urgent: bool = False

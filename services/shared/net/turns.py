@@ -16,6 +16,8 @@ from msgspec import Struct
 
 LATE_S: Final = 1.0
 """Half of the 2 s that most clients allow for a login. One that has waited this long may give up, or may have already."""
+TURN_TIMELY_S: Final = LATE_S / 4
+"""A login that waits for one of its `Turns` may have spent `LATE_S` in the listener's backlog already."""
 OVERDUE_S: Final = 3.0
 """A client that is still connected after this long has a long timeout."""
 SHARED_TURN: Final = 8
@@ -35,11 +37,12 @@ class Waited(Struct, Generic[_Item], frozen=True):
 
 
 class LoginQueue(Generic[_Item]):
-    """Gives out urgent items first, then the oldest of those that are not late, and then the newest of the late ones."""
+    """Gives out urgent items first, then the oldest that has waited less than `timely_s`, and then the newest."""
 
-    __slots__ = ("_late", "_timely", "_turns", "_urgent")
+    __slots__ = ("_late", "_timely", "_timely_s", "_turns", "_urgent")
 
-    def __init__(self) -> None:
+    def __init__(self, *, timely_s: float = LATE_S) -> None:
+        self._timely_s = timely_s
         self._urgent: deque[Waited[_Item]] = deque()
         self._timely: deque[Waited[_Item]] = deque()
         self._late: deque[Waited[_Item]] = deque()
@@ -53,7 +56,7 @@ class LoginQueue(Generic[_Item]):
 
     def count_timely(self, now: float) -> int:
         """Return the number of items that are neither urgent nor late."""
-        while self._timely and self._timely[0].is_late(now):
+        while self._timely and now - self._timely[0].since >= self._timely_s:
             self._late.append(self._timely.popleft())
         return len(self._timely)
 
@@ -86,7 +89,11 @@ class Turns:
 
     def __init__(self, count: int) -> None:
         self._free = count
-        self._waiters: LoginQueue[_Waiter] = LoginQueue()
+        self._waiters: LoginQueue[_Waiter] = LoginQueue(timely_s=TURN_TIMELY_S)
+
+    def count_timely(self) -> int:
+        """Return the number of tasks that have recently begun to wait, and are not urgent."""
+        return self._waiters.count_timely(trio.current_time())
 
     @asynccontextmanager
     async def take(self, *, is_urgent: bool) -> AsyncIterator[None]:

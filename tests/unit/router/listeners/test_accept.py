@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import socket
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from services.router.listeners import accept
 from services.router.listeners.accept import STARTS_MAX, WARNING_INTERVAL_S, WaitingConnections, accept_loop
+from services.shared.net import password_checks
 from services.shared.net.turns import LATE_S
 
 
@@ -107,3 +110,29 @@ async def test_connections_beyond_the_limit_stay_in_the_backlog(
         port.dial(name, age_s=LATE_S)
     await port.serve_backlog()
     assert port.begun == list("badc")
+
+
+@pytest.mark.parametrize("users", [1, 1000])
+async def test_handshakes_slow_down_only_while_many_users_wait_for_bcrypt(
+    port: Port, monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock, users: int
+) -> None:
+    release = threading.Event()
+    monkeypatch.setattr(password_checks, "cpu_limit", lambda: 1)
+    monkeypatch.setattr(password_checks, "matches_bcrypt", lambda stored, provided: release.wait())
+    async with trio.open_nursery() as nursery:
+        try:
+            for number in range(20):
+                nursery.start_soon(
+                    partial(password_checks.password_checks().matches, stored=str(number % users), provided="")
+                )
+            await wait_all_tasks_blocked()
+            port.dial("client")
+            nursery.start_soon(port.serve)
+            await wait_all_tasks_blocked()
+            assert bool(port.begun) == (users == 1)
+            mock_clock.jump(LATE_S / 10)
+            await wait_all_tasks_blocked()
+            assert port.begun == ["client"]
+        finally:
+            release.set()
+            nursery.cancel_scope.cancel()

@@ -70,7 +70,7 @@ async def test_urgent_and_timely_checks_go_before_late_ones(monkeypatch, mock_cl
         for name in ("running", "late", "timely", "urgent"):
             nursery.start_soon(partial(checks.matches, stored=name, provided=name, is_urgent=name == "urgent"))
             await wait_all_tasks_blocked()
-            mock_clock.jump(LATE_S if name == "late" else 0)
+            mock_clock.jump(LATE_S / 2 if name == "late" else 0)
         release.set()
     assert order == ["running", "urgent", "timely", "late"]
 
