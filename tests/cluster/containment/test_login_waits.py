@@ -137,11 +137,15 @@ async def test_checks_end_with_their_connections(slow_server, dial, login, rest)
         assert checks.calls(BCRYPT) == 2
 
 
-async def test_client_that_does_not_wait_for_its_login_still_publishes(slow_server, dial, login):
+@pytest.mark.parametrize("guesses_before", [0, 1])
+async def test_client_that_does_not_wait_for_its_login_still_publishes(slow_server, dial, login, guesses_before):
     async with slow_server(BEFORE) as (server, checks):
         subscriber, client = await login(server, user="other", **{"pass": "other"}), await dial(server)
         await subscriber.subscribe("news")
         with checks.hold(BCRYPT):
+            for _ in range(guesses_before):
+                await (await dial(server)).send_connect(user="x", **{"pass": "guess"})
+                await eventually(lambda: checks.calls(BCRYPT))
             await client.send(b'CONNECT {"verbose":false,"user":"x","pass":"old"}\r\nPUB news 2\r\nhi\r\n')
             await client.aclose()
             assert await subscriber.receive_raw(within_s=LATE_S + 0.2) == b""

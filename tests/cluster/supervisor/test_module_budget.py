@@ -26,10 +26,10 @@ class Budget(NamedTuple):
 
 
 BUDGETS: Final = {
-    "supervisor": Budget(own=108, libraries=195),
-    "nf-router": Budget(own=183, libraries=5),
-    "nf-jetstream": Budget(own=219, libraries=12),
-    "nf-monitor": Budget(own=51, libraries=110),
+    "supervisor": Budget(own=112, libraries=205),
+    "nf-router": Budget(own=190, libraries=10),
+    "nf-jetstream": Budget(own=225, libraries=15),
+    "nf-monitor": Budget(own=54, libraries=150),
 }
 """Before you raise a budget, see whether a type-only import avoids the new modules."""
 

@@ -92,6 +92,7 @@ pub struct Conn {
     /// Set after a permissions violation, until its repetitions are reported.
     pub(super) violations: Option<Box<Violations>>,
     pub(super) dirty: bool,
+    pub(super) is_flush_postponed: bool,
     pub(crate) first_ping_seen: bool,
     pub(crate) pings_out: u32,
     pub(crate) ping_sent_ns: u64,

@@ -29,6 +29,8 @@ const REPORT_INTERVAL_NS: u64 = 1_000_000_000;
 pub(crate) struct Output {
     /// Connections to flush, each listed once.
     dirty: Vec<u32>,
+    /// Connections to flush after the next `tick`, each listed once.
+    postponed: Vec<u32>,
     /// Connections to close after the current message has been delivered.
     pending_closes: Vec<(u32, CloseReason)>,
     buffer_pool: BufferPool,
@@ -212,6 +214,32 @@ impl Connections {
             match fits(line) {
                 true => self.send(slot, line),
                 false => self.report_drop(slot, "a subscription that is too long for another server", now_ns),
+            }
+        }
+    }
+
+    /// Like `send_interest` for one line, which is written only at the end of the event loop's iteration. The changes of many
+    /// connections then share one write to each receiver.
+    pub(crate) fn send_interest_soon(&mut self, slot: u32, line: &[u8]) {
+        let is_plain = !self.settings.trace && line.len() <= self.settings.peer_control_line_max();
+        let Some(conn) = self.slots.get_mut(slot).filter(|conn| is_plain && conn.pending() < YIELD_BYTES) else {
+            return self.send_interest(slot, line);
+        };
+        conn.out.push(line);
+        if !std::mem::replace(&mut conn.is_flush_postponed, true) {
+            self.output.postponed.push(slot);
+        }
+    }
+
+    pub(crate) fn has_postponed_flushes(&self) -> bool {
+        !self.output.postponed.is_empty()
+    }
+
+    pub(crate) fn schedule_postponed_flushes(&mut self) {
+        while let Some(slot) = self.output.postponed.pop() {
+            if let Some(conn) = self.slots.get_mut(slot) {
+                conn.is_flush_postponed = false;
+                self.output.mark_dirty(conn, slot);
             }
         }
     }

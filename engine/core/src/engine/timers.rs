@@ -13,6 +13,7 @@ impl Engine {
             self.conns.next_trim_ns(),
             self.conns.next_violation_report_ns(),
             self.interest_jobs.next_due_ns(),
+            self.conns.has_postponed_flushes().then_some(0),
             self.jetstream.watches.next_due_ns(),
             self.router.next_due_ns(),
             self.claims.next_due_ns(),
@@ -43,6 +44,7 @@ impl Engine {
         self.conns.trim_buffer_pool(now_ns);
         self.conns.report_due_violations(now_ns);
         self.tick_interest_jobs();
+        self.conns.schedule_postponed_flushes();
         while let Some(slot) = self.conns.pop_due_timer(now_ns) {
             let activity = self.conns.get(slot).filter(|conn| conn.kind.is_server()).and_then(|_| activity_of(slot));
             match self.conns.run_conn_timers(&mut self.accounts, slot, activity, now_ns) {

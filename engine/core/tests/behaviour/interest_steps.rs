@@ -305,10 +305,15 @@ fn input_that_concerns_many_leafnodes_waits_for_the_next_step() {
     server.finish();
     let text: String = (0..1000).map(|sid| format!("SUB x.s{sid} {sid}\r\n")).collect();
     let (mut used, mut steps) = (0, 0);
+    server.engine.take_dirty(&mut Vec::new());
     while used < text.len() {
         used += server.engine.feed(server.peers[&CLIENT].slot, text.as_bytes(), used, 1).used;
         assert_eq!(server.is_paused(CLIENT), used < text.len());
+        let mut dirty = Vec::new();
+        assert_eq!((server.engine.has_dirty(), server.engine.next_due_ns()), (false, Some(0)));
         server.tick();
+        server.engine.take_dirty(&mut dirty);
+        assert_eq!(dirty.len(), leafnodes.len());
         steps += 1;
     }
     let count = |server: &Server, at| server.peers[&at].interest.keys().filter(|key| key.contains("x.s")).count();

@@ -13,6 +13,9 @@ use crate::transport::layers::Disconnect;
 /// How long a closing connection may take to flush its output, and then to linger.
 const CLOSE_FLUSH_NS: u64 = 1_000_000_000;
 const LINGER_NS: u64 = 500_000_000;
+const PING: &[u8] = b"PING\r\n";
+/// The size of a PING and a closing alert in TLS records.
+const LAYERED_FAREWELL_BYTES_MAX: usize = 66;
 
 impl EventLoop {
     /// Advances the teardown of a connection that the core has closed.
@@ -106,10 +109,14 @@ impl EventLoop {
         self.update_poll_interest(slot);
     }
 
-    /// Returns true if the connection is gone or its peer has hung up, which reading does not notice while input is paused.
+    /// Returns true if the connection is gone, or if its peer has hung up and left no more input than a PING. Reading does
+    /// not notice that while input is paused.
     pub fn has_hung_up(&mut self, cid: u64) -> bool {
-        let io = self.engine().slot_of(cid).and_then(|slot| self.socket(slot));
-        io.is_none_or(|io| crate::sys::has_hung_up(io.raw_fd()))
+        let Some(io) = self.engine().slot_of(cid).and_then(|slot| self.socket(slot)) else { return true };
+        let unread_max = if io.layers.is_some() { LAYERED_FAREWELL_BYTES_MAX } else { PING.len() };
+        crate::sys::has_hung_up(io.raw_fd())
+            && io.partial.len() <= PING.len()
+            && io.unread_bytes(unread_max) <= unread_max
     }
 
     /// Closes a connection after a write error. If the peer sent input and then disconnected, the close reason is the

@@ -98,4 +98,9 @@ impl Socket {
     pub fn peek(&self) -> io::Result<usize> {
         Ok(recv(&self.fd, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT)?.0)
     }
+
+    /// Returns how much input the kernel holds, or `most + 1` if that is more.
+    pub fn unread_bytes(&self, most: usize) -> usize {
+        recv(&self.fd, &mut vec![0; most + 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT).map_or(0, |(count, _)| count)
+    }
 }

@@ -20,6 +20,9 @@ use crate::connections::{Conn, Connections, Subscriptions};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
 use crate::subjects::permissions::Permissions;
 
+/// So many connections get each change at once. For more, the writes would cost far more than the change.
+const FEW_CONNECTIONS: usize = 16;
+
 /// The interest of an account that has leafnode connections.
 #[derive(Debug)]
 pub(crate) struct LeafnodeInterest {
@@ -56,7 +59,10 @@ impl LeafnodeInterest {
             if (is_queue || weight == 0 || weight as i64 == delta) && permits_interest(hub_permissions(conn), key) {
                 line.clear();
                 push_line(&mut line, key, weight);
-                conns.send_interest(slot, &line);
+                match slots.len() > FEW_CONNECTIONS {
+                    true => conns.send_interest_soon(slot, &line),
+                    false => conns.send_interest(slot, &line),
+                }
             }
         }
         if sources.is_empty() {
