@@ -18,6 +18,7 @@ from services.shared.config.import_validation import AccountExports
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceLatency
 from services.shared.engine.views import AccountView, SubscriptionPage
+from services.shared.process.steps import Steps
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
 from services.shared.system.server_info import ServerBlock
@@ -85,12 +86,12 @@ class AccountEndpoints:
         )
         if name := options.account:
             return replace(page, account_detail=self._detail(name))
-        return replace(page, accounts=[name for name, _ in sources.accounts()])
+        return replace(page, accounts=sources.account_names())
 
     def _account_info(self, options: RequestOptions, requester: Requester) -> accountz.AccountInfo:
         return self._detail(requester.account)
 
-    def _account_statz(self, options: AccountStatzOptions, requester: Requester) -> accstatz.AccountStatz | None:
+    def _account_statz(self, options: AccountStatzOptions, requester: Requester) -> Steps[accstatz.AccountStatz | None]:
         """Return statistics for the selected accounts. A single-account request with no results gets no response."""
         requested = frozenset(options.accounts)
         all_accounts = requester.account == ALL_ACCOUNTS
@@ -98,12 +99,9 @@ class AccountEndpoints:
         def is_selected(name: str) -> bool:
             return not requested or name in requested if all_accounts else name == requester.account
 
-        stats = accstatz.accstatz(
-            [
-                (name, view, self._sources.leafnode_count(name))
-                for name, view in self._sources.accounts("" if all_accounts else requester.account)
-                if is_selected(name)
-            ],
+        views = yield from self._sources.accounts_in_steps("" if all_accounts else requester.account)
+        stats = yield from accstatz.accstatz(
+            [(name, view, self._sources.leafnode_count(name)) for name, view in views if is_selected(name)],
             label=self._sources.label,
             server_id=self._sources.server_id,
             now_ns=self._sources.wall_ns(),
@@ -127,16 +125,16 @@ class AccountEndpoints:
             server=self._server(),
         )
 
-    def _account_subsz(self, options: SubszOptions, requester: Requester) -> subsz.Subsz:
+    def _account_subsz(self, options: SubszOptions, requester: Requester) -> Steps[subsz.Subsz]:
         return self._subsz(replace(options, account=requester.account, subscriptions=True), requester)
 
-    def _subsz(self, options: SubszOptions, requester: Requester) -> subsz.Subsz:
+    def _subsz(self, options: SubszOptions, requester: Requester) -> Steps[subsz.Subsz]:
         sources = self._sources
         test, name = options.test, options.account
         if test and not is_valid_literal_subject(test):
             raise EndpointError(f"invalid test subject, must be valid publish subject: {test}")
         offset, limit = connz.page_bounds(options)
-        accounts: list[AccountView] = [view for _, view in sources.accounts(name)]
+        accounts: list[AccountView] = [view for _, view in (yield from sources.accounts_in_steps(name))]
         page = SubscriptionPage(0, [])
         if options.subscriptions and accounts:
             page = sources.engine.subscription_page(

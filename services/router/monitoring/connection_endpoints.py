@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -16,6 +16,7 @@ from services.router.monitoring.pages.subsz import SubscriptionLists, render_sub
 from services.router.monitoring.pages.user_info import UserInfo, user_info
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.engine.views import ConnectionView, SubscriptionView
+from services.shared.process.steps import Steps, convert_in_steps, map_in_steps
 from services.shared.subjects.tokens import overlap
 from services.shared.system.reports import Rates
 from services.shared.system.requests import DONE, Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
@@ -42,8 +43,8 @@ class RateMeter:
         self._readings: dict[int, _Reading] = {}
         self._pruned_ns = 0
 
-    def measure(self, rows: Iterable[Row], now_ns: int) -> None:
-        """Give each row its rates since its last reading. The first reading of a connection gives none."""
+    def measure(self, rows: Sequence[Row], now_ns: int) -> Sequence[Row]:
+        """Return the rows, each with its rates since its last reading. A connection's first reading gives none."""
         if abs(now_ns - self._pruned_ns) > INTERVAL_MAX_NS:
             self._pruned_ns, oldest_ns = now_ns, now_ns - INTERVAL_MAX_NS
             self._readings = {cid: each for cid, each in self._readings.items() if each.time_ns > oldest_ns}
@@ -59,6 +60,7 @@ class RateMeter:
                 changes = zip(counters, last.counters, strict=True)
                 row.rates = Rates(*((now - before) * SECOND_NS / elapsed_ns for now, before in changes))
             self._readings[view.cid] = _Reading(now_ns, counters, row.rates)
+        return rows
 
 
 class CidOptions(RequestOptions, frozen=True, kw_only=True):
@@ -82,10 +84,10 @@ class ConnectionEndpoints:
             "LDM": Endpoint(self._lame_duck, CidOptions, needs_body=True),
         }
 
-    def _account_connz(self, options: ConnzOptions, requester: Requester) -> connz.Connz:
+    def _account_connz(self, options: ConnzOptions, requester: Requester) -> Steps[connz.Connz]:
         return self._connz(replace(options, acc=requester.account), requester)
 
-    def _connz(self, options: ConnzOptions, requester: Requester) -> connz.Connz:
+    def _connz(self, options: ConnzOptions, requester: Requester) -> Steps[connz.Connz]:
         sources = self._sources
         connz.validate_options(options)
         clock = connz.Clock(engine_ns=sources.engine.now_ns(), wall_ns=sources.wall_ns())
@@ -99,10 +101,11 @@ class ConnectionEndpoints:
             if options.rates:
                 self._meter.measure(page.rows, clock.wall_ns)
         else:
-            rows = self._rows(options, account)
+            rows = yield from self._rows(options, account)
+            clock = connz.Clock(engine_ns=sources.engine.now_ns(), wall_ns=sources.wall_ns())
             if options.rates:
-                self._meter.measure(rows, clock.wall_ns)
-            page = connz.select(
+                yield from convert_in_steps(lambda some: self._meter.measure(some, clock.wall_ns), rows)
+            page = yield from connz.select(
                 options,
                 rows,
                 clock=clock,
@@ -122,12 +125,18 @@ class ConnectionEndpoints:
         """Paginate by connection ID, fetching only the connections on the requested page."""
         engine, (offset, limit) = self._sources.engine, connz.page_bounds(options)
         cids = sorted(engine.client_ids(account))
-        rows = [connz.Row(view, self._sources.metadata) for view in engine.connections(cids[offset : offset + limit])]
-        return connz.Page(rows=rows, total=len(cids), offset=offset, limit=limit)
+        return connz.Page(
+            rows=self._open_rows(cids[offset : offset + limit]), total=len(cids), offset=offset, limit=limit
+        )
 
-    def _rows(self, options: ConnzOptions, account: int | None) -> list[connz.Row]:
+    def _open_rows(self, cids: Sequence[int]) -> list[connz.Row]:
+        return [connz.Row(view, self._sources.metadata) for view in self._sources.engine.connections(cids)]
+
+    def _rows(self, options: ConnzOptions, account: int | None) -> Steps[list[connz.Row]]:
         state = options.state
         rows: list[connz.Row] = []
+        # A connection that closes between two steps must not be listed as both open and closed.
+        closed_before = list(self._sources.ring) if state in (connz.CLOSED, connz.ALL) else []
         publishers = None
         if options.publishes_to and account is not None:
             publishers = self._sources.engine.watch_publishers(account, options.publishes_to)
@@ -135,13 +144,11 @@ class ConnectionEndpoints:
             cids = self._sources.engine.client_ids(account) if publishers is None else list(publishers)
             if options.cid and options.only_clients:
                 cids = [cid for cid in cids if cid == options.cid]
-            clients = self._sources.engine.connections(cids)
-            rows += [connz.Row(view, self._sources.metadata) for view in clients]
+            rows += yield from convert_in_steps(self._open_rows, cids)
             if not options.only_clients and (peers := {peer.cid: peer for peer in self._sources.leafnodes()}):
                 views = [view for view in self._sources.engine.leafnodes() if view.cid in peers]
                 rows += [connz.Row(view, lambda view: peers[view.cid].metadata) for view in views]
-        if state in (connz.CLOSED, connz.ALL):
-            rows += [connz.closed_row(closed) for closed in self._sources.ring]
+        rows += yield from map_in_steps(connz.closed_row, closed_before)
         if publishers is None:
             return rows
         for row in rows:

@@ -34,6 +34,7 @@ from services.shared.engine.views import SubscriptionView
 from services.shared.identity.permissions import Permissions
 from services.shared.process.node_usage import ProcessUsage, core_count, usable_cores
 from services.shared.process.role_plan import RolePlan
+from services.shared.process.steps import Steps
 from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options
 from services.shared.system.jetstream_status import JszOptions, RaftzOptions
 from services.shared.system.requests import (
@@ -136,10 +137,10 @@ class RouterEndpoints:
         """Apply options that differ only in their accounts."""
         self._config = replace(self._config, options=options, loaded_ns=loaded_ns)
 
-    def handle(self, name: str, body: bytes, *, requester: Requester) -> bytes | None:
+    def handle(self, name: str, body: bytes, *, requester: Requester) -> Steps[bytes | None]:
         """Run an endpoint and return its response, or None if there is nothing to send."""
         self._refresh_cluster_name()
-        return self._services.handle(self._table[name], body, requester)
+        return self._services.handle_in_steps(self._table[name], body, requester)
 
     def _refresh_cluster_name(self) -> None:
         """Pick up the current cluster name, which can change while the cluster forms."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
@@ -23,6 +23,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import AccountView, ConnectionView, Totals
 from services.shared.process.control import ReloadRejections
+from services.shared.process.steps import Steps, convert_in_steps
 from services.shared.system.jetstream_status import JetStreamSummary
 from services.shared.system.reports import Harm, LongSteps
 from services.shared.system.requests import Requester
@@ -84,6 +85,20 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
             return [(name, self.node_wide(name, view)) for view in views]
         named = ((self.numbers.name(view.number), view) for view in self.engine.accounts())
         return [(name, self.node_wide(name, view)) for name, view in named if name in configured]
+
+    def account_names(self) -> list[str]:
+        """Return the names of all configured accounts in number order."""
+        return sorted(self.connect_handler.config.directory.accounts, key=self.numbers.number)
+
+    def accounts_in_steps(self, name: str) -> Steps[list[tuple[str, AccountView]]]:
+        """Like `accounts`."""
+
+        def read(names: Sequence[str]) -> Iterator[tuple[str, AccountView]]:
+            by_number = {self.numbers.number(each): each for each in names}
+            for view in self.engine.accounts(list(by_number)):
+                yield by_number[view.number], self.node_wide(by_number[view.number], view)
+
+        return self.accounts(name) if name else (yield from convert_in_steps(read, self.account_names()))
 
     def node_wide(self, name: str, view: AccountView) -> AccountView:
         """Return an account's view including the clients of sibling routers."""

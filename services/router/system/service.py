@@ -33,6 +33,7 @@ from services.shared.engine.handover import Admission
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome, ReloadRejections
 from services.shared.process.role_plan import RolePlan
+from services.shared.process.steps import run_at_once
 from services.shared.process.ticks import deadline_after
 from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
 from services.shared.system.jetstream_status import parse_jetstream_summary
@@ -136,6 +137,7 @@ class SystemService:
             load=self._load_endpoints,
             has_jetstream=self._has_jetstream,
             log=log,
+            nursery=nursery,
         )
         source = EventSource(
             server_id=plan.identity.server_id,
@@ -428,7 +430,7 @@ class SystemService:
     def _encode_statsz(self) -> bytes:
         from services.shared.system.requests import ANONYMOUS
 
-        response = self._load_endpoints().handle(STATSZ, b"", requester=ANONYMOUS)
+        response = run_at_once(self._load_endpoints().handle(STATSZ, b"", requester=ANONYMOUS))
         assert response is not None, "an unfiltered request must match this server"
         return response
 

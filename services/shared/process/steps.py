@@ -6,7 +6,8 @@ has the driver for the event loop.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
+from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -19,13 +20,23 @@ STEP_SIZE: Final = 512
 
 
 def map_in_steps(convert: Callable[[Item], T], items: Sequence[Item]) -> Steps[list[T]]:
-    """Return the converted items. A short list is converted without a pause."""
+    """Return the converted items."""
+    return convert_in_steps(partial(map, convert), items)
+
+
+def convert_in_steps(convert: Callable[[Sequence[Item]], Iterable[T]], items: Sequence[Item]) -> Steps[list[T]]:
+    """Join the results for consecutive slices of the items. A short list is converted without a pause."""
     results: list[T] = []
     for start in range(0, len(items), STEP_SIZE):
-        results += map(convert, items[start : start + STEP_SIZE])
+        results += convert(items[start : start + STEP_SIZE])
         if len(items) > STEP_SIZE:
             yield
     return results
+
+
+def filter_in_steps(is_wanted: Callable[[Item], bool], items: Sequence[Item]) -> Steps[list[Item]]:
+    """Return the wanted items."""
+    return convert_in_steps(partial(filter, is_wanted), items)
 
 
 def run_at_once(steps: Steps[T]) -> T:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
+from types import GeneratorType
 from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
 from services.shared.process.garbage import gc_paused
+from services.shared.process.steps import Steps, run_at_once
 from services.shared.system.server_info import ServerBlock, ServerInfo
 from services.shared.wire.go_json.decoding import decode_request
 from services.shared.wire.json_text import encode_json
@@ -123,7 +125,7 @@ class Endpoint(Struct, Generic[OptionsT], frozen=True):
     """A system request endpoint."""
 
     handler: Callable[[OptionsT, Requester], object]
-    """Returns the response data, or None to send no response. May raise EndpointError."""
+    """Returns the response data, `Steps` that return it, or None to send no response. May raise EndpointError."""
     options: type[OptionsT]
     wrapper: str = "data"
     """The JSON key of the data. Without one, the response has no envelope, and the request has no options."""
@@ -148,6 +150,17 @@ def server_subjects(server_id: str, name: str) -> tuple[str, str]:
     return f"{PING}.{name}", f"$SYS.REQ.SERVER.{server_id}.{name}"
 
 
+def _without_collections(steps: Steps[object]) -> Steps[object]:
+    """Pause the garbage collector during each step."""
+    while True:
+        try:
+            with gc_paused():
+                next(steps)
+        except StopIteration as done:
+            return done.value
+        yield
+
+
 class SystemServices:
     """Builds one server's responses. `wall_ns` reads the wall clock, and `next_seq` numbers the server's messages."""
 
@@ -160,6 +173,10 @@ class SystemServices:
 
     def handle(self, endpoint: Endpoint[OptionsT], body: bytes, requester: Requester = ANONYMOUS) -> bytes | None:
         """Return the response, or None if this server should not respond."""
+        return run_at_once(self.handle_in_steps(endpoint, body, requester))
+
+    def handle_in_steps(self, endpoint: Endpoint[OptionsT], body: bytes, requester: Requester) -> Steps[bytes | None]:
+        """Like `handle`."""
         if not endpoint.wrapper:
             bare = endpoint.handler(endpoint.options(), requester)
             return None if bare is None else encode_json(bare)
@@ -174,6 +191,8 @@ class SystemServices:
         try:
             with gc_paused() if endpoint.large else nullcontext():
                 data = endpoint.handler(options, requester)
+            if isinstance(data, GeneratorType):
+                data = yield from _without_collections(data)
         except EndpointError as error:
             if endpoint.needs_body:
                 return self.status_response(str(error))

@@ -8,6 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.engine.views import AccountView
+from services.shared.process.steps import Steps, map_in_steps
 from services.shared.system.requests import RequestOptions
 from services.shared.system.server_info import ServerBlock
 from services.shared.wire.times import rfc3339
@@ -98,17 +99,17 @@ def accstatz(
     server_id: str,
     now_ns: int,
     unused: bool,
-) -> AccountStatz:
+) -> Steps[AccountStatz]:
     """Render (name, view, leafnode count) entries.
 
     Accounts without connections are included only if `unused` is set.
     """
+    listed = [(name, view, leafnodes) for name, view, leafnodes in accounts if unused or view.connections or leafnodes]
+
+    def render(entry: tuple[str, AccountView, int]) -> AccountStat:
+        name, view, leafnodes = entry
+        return account_stat(view, name=name, label=label(name), leafnodes=leafnodes)
+
     return AccountStatz(
-        server_id=server_id,
-        now=rfc3339(now_ns),
-        account_statz=[
-            account_stat(view, name=name, label=label(name), leafnodes=leafnodes)
-            for name, view, leafnodes in accounts
-            if unused or view.connections or leafnodes
-        ],
+        server_id=server_id, now=rfc3339(now_ns), account_statz=(yield from map_in_steps(render, listed))
     )

@@ -6,7 +6,7 @@ returned.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Final
 
 from msgspec import Struct
@@ -23,6 +23,7 @@ from services.router.monitoring.pages.subsz import (
     render_subscriptions,
 )
 from services.shared.engine.views import ConnectionView, RateView
+from services.shared.process.steps import Steps, convert_in_steps, filter_in_steps, map_in_steps
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.system.reports import Rates
 from services.shared.system.requests import EndpointError, RequestOptions
@@ -199,12 +200,12 @@ def can_page_by_cid(options: ConnzOptions) -> bool:
 
 def select(
     options: ConnzOptions,
-    rows: Iterable[Row],
+    rows: Sequence[Row],
     *,
     clock: Clock,
     account: int | None,
     matching_subscribers: Callable[[Sequence[Row]], set[int]],
-) -> Page:
+) -> Steps[Page]:
     """Filter, sort and paginate `rows`. `account` is the number of the `acc` account, or None for all.
 
     `matching_subscribers` returns the IDs of the rows subscribed to `filter_subject`.
@@ -212,23 +213,24 @@ def select(
     offset, limit = page_bounds(options)
     selected = [row for row in rows if account is None or row.view.account == account]
     if options.only_mqtt:
-        selected = [row for row in selected if _TYPES.get(row.metadata.connection_type) == "mqtt"]
+        selected = yield from filter_in_steps(lambda row: _TYPES.get(row.metadata.connection_type) == "mqtt", selected)
     if search := options.search.casefold():
-        selected = [row for row in selected if search in _searchable_text(row.metadata)]
+        selected = yield from filter_in_steps(lambda row: search in _searchable_text(row.metadata), selected)
     total = len(selected)
     if options.filter_subject:
-        matching = matching_subscribers(selected)
+        matching = set((yield from convert_in_steps(matching_subscribers, selected)))
         selected = [row for row in selected if row.view.cid in matching]
     if cid := options.cid:
         selected, limit = [row for row in selected if row.view.cid == cid], 1
     if user := options.user:
-        selected = [row for row in selected if row.metadata.user == user]
+        selected = yield from filter_in_steps(lambda row: row.metadata.user == user, selected)
     if mqtt_client := options.mqtt_client:
-        selected = [row for row in selected if row.metadata.mqtt_client == mqtt_client]
+        selected = yield from filter_in_steps(lambda row: row.metadata.mqtt_client == mqtt_client, selected)
     key, descending = _SORTS[options.sort]
     selected.sort(key=lambda row: row.view.cid)
-    selected.sort(key=lambda row: key(row, clock), reverse=descending)
-    return Page(rows=selected[offset : offset + limit], total=total, offset=offset, limit=limit)
+    keys = yield from map_in_steps(lambda row: key(row, clock), selected)
+    order = sorted(range(len(selected)), key=keys.__getitem__, reverse=descending)
+    return Page(rows=[selected[at] for at in order[offset : offset + limit]], total=total, offset=offset, limit=limit)
 
 
 def _searchable_text(metadata: ConnectionMetadata) -> str:

@@ -14,6 +14,7 @@ from services.router.monitoring.pages.subsz import subsz, sum_stats
 from services.shared.config.options.accounts import AccountOptions, MappingDestination, SubjectMapping
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
 from services.shared.engine.views import AccountView, SublistStats, SubscriptionView, Traffic
+from services.shared.process.steps import run_at_once
 from services.shared.system.healthz import HealthzOptions, build_healthz, check_listeners, check_options
 from services.shared.wire.times import rfc3339
 from tests.kit.json_shape import differences
@@ -129,9 +130,10 @@ def test_account_detail_lists_exports_and_imports() -> None:
 def test_accstatz_matches_recording() -> None:
     unused = AccountView(0, 0, Traffic(0, 0, 0, 0), 0, SublistStats())
     accounts = [("$SYS", unused, 0), ("$G", VIEW, 0)]
-    response = returning_json(accstatz)(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=True)
+    response = as_json(run_at_once(accstatz(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=True)))
     assert differences(response, load_recorded_page("accstatz-single-unused")) == []
-    used = returning_json(accstatz)(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=False)["account_statz"]
+    used = as_json(run_at_once(accstatz(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=False)))
+    used = used["account_statz"]
     assert [account["acc"] for account in used] == ["$G"]
     assert (used[0]["sent"]["msgs"], used[0]["received"]["msgs"]) == (20, 21)
 

@@ -26,6 +26,7 @@ from services.router.monitoring.pages.subsz import render_subscriptions
 from services.shared.engine.events import FinalStats
 from services.shared.engine.handover import AcceptInfo
 from services.shared.engine.views import ConnectionView, SubscriptionView, Traffic
+from services.shared.process.steps import run_at_once
 from services.shared.system.requests import EndpointError
 from services.shared.wire.close_reasons import CloseReason
 from tests.kit.json_shape import differences
@@ -81,7 +82,9 @@ def closed(cid: int = 11, *, reason: CloseReason = CloseReason.CLIENT_CLOSED, **
 
 
 def select_all(options: dict[str, Any], rows: Sequence[Row], *, account: int | None = None) -> Page:
-    return select(ConnzOptions(**options), rows, clock=CLOCK, account=account, matching_subscribers=lambda rows: set())
+    return run_at_once(
+        select(ConnzOptions(**options), rows, clock=CLOCK, account=account, matching_subscribers=lambda rows: set())
+    )
 
 
 def page(options: dict[str, Any], rows: Sequence[Row], subs: Sequence[SubscriptionView] = ()) -> dict[str, Any]:
@@ -257,7 +260,9 @@ def test_total_respects_account_filter() -> None:
 def test_subject_filter_selects_subscribers() -> None:
     rows = [row(1), row(2)]
     options = {"filter_subject": "a"}
-    selected = select(ConnzOptions(**options), rows, clock=CLOCK, account=0, matching_subscribers=lambda rows: {2})
+    selected = run_at_once(
+        select(ConnzOptions(**options), rows, clock=CLOCK, account=0, matching_subscribers=lambda rows: {2})
+    )
     assert ([row.view.cid for row in selected.rows], selected.total) == ([2], 2)
 
 
