@@ -1,6 +1,6 @@
 //! Runs the engine simulation and compares the engine with the model after every step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use natsfleet_core::engine::{Engine, Settings};
@@ -12,6 +12,9 @@ use crate::operations::Workload;
 use crate::output::Frame;
 use crate::rng::SimRng;
 use crate::socket::SimSocket;
+
+/// The kind, subject and queue group.
+type ReportedViolation = (Violation, Vec<u8>, Vec<u8>);
 
 mod clients;
 mod comparison;
@@ -79,9 +82,9 @@ struct World {
     workload: Workload,
     /// Messages to the control plane not yet compared with the model.
     internal_frames: Vec<Frame>,
-    violations: Vec<(Violation, Vec<u8>, Vec<u8>)>,
-    /// The clients that have had a violation.
-    violators: BTreeSet<u64>,
+    violations: Vec<ReportedViolation>,
+    /// Those that have been compared, by client ID.
+    reported_violations: BTreeMap<u64, Vec<ReportedViolation>>,
     closed: BTreeMap<u64, ClosedConnection>,
     pending_connects: Vec<u64>,
     now_ns: u64,
@@ -148,7 +151,7 @@ impl World {
             settings,
             internal_frames: Vec::new(),
             violations: Vec::new(),
-            violators: BTreeSet::new(),
+            reported_violations: BTreeMap::new(),
             closed: BTreeMap::new(),
             pending_connects: Vec::new(),
             now_ns: 1_000,

@@ -11,6 +11,8 @@ use crate::plan::{Delivery, Plan};
 
 use super::{add, ensure, is_slow, CheckResult, World, INTERNAL};
 
+const SINGLE_REPORTS_MAX: usize = 16;
+
 impl World {
     /// Checks the output of every operation that the engine has consumed.
     pub(super) fn compare_operations(&mut self, cid: u64) -> CheckResult {
@@ -41,12 +43,14 @@ impl World {
             return Err("messages must be numbered in this mode".into());
         }
         for violation in &plan.violations {
-            let actual = if self.violations.is_empty() { None } else { Some(self.violations.remove(0)) };
-            // The engine only counts some of a connection's later violations.
-            let is_counted = !self.violators.insert(cid) && actual.is_none();
-            ensure(is_counted || actual.as_ref() == Some(violation), || {
-                format!("violation {actual:?} instead of {violation:?}")
-            })?;
+            let reported = self.reported_violations.entry(cid).or_default();
+            if self.violations.first() == Some(violation) {
+                reported.push(self.violations.remove(0));
+                continue;
+            }
+            // The engine only counts a connection's repeated violations, and those beyond a limit.
+            let is_counted = reported.contains(violation) || reported.len() >= SINGLE_REPORTS_MAX;
+            ensure(is_counted, || format!("violation {:?} instead of {violation:?}", self.violations.first()))?;
         }
         let output_lost = |world: &Self, cid: u64| {
             let slow = world.closed.get(&cid).is_some_and(|end| is_slow(end.reason));

@@ -44,7 +44,8 @@ class StreamLock:
         while self._predecessors:
             earlier = self._predecessors.pop()
             if not earlier._is_released:
-                earlier._released = earlier._released or trio.Event()
+                if earlier._released is None:
+                    earlier._released = trio.Event()
                 await earlier._released.wait()
 
     async def __aexit__(self, *_: object) -> None:

@@ -81,3 +81,13 @@ async def test_lock_without_a_task_delays_only_conflicting_locks() -> None:
         assert changes.running == {"a again"}
         assert not changes.locks.enqueue(ORDERS, WHOLE_STREAM).is_held
         await changes.finish("a again")
+
+
+async def test_several_locks_wait_for_the_same_one() -> None:
+    async with trio.open_nursery() as nursery:
+        changes = Changes(nursery)
+        requests = [("update", ORDERS, WHOLE_STREAM), ("a", ORDERS, "A"), ("b", ORDERS, "B")]
+        assert await begin_all(changes, requests) == {"update"}
+        await changes.finish("update")
+        assert changes.running == {"a", "b"}
+        await changes.finish("a", "b")
