@@ -169,6 +169,7 @@ class JetStreamNode:
             nursery,
             core.resources.log,
             count_harm=core.surveyor.count_notification,
+            lock_consumer=self._api.server.lock_consumer,
         )
         await nursery.start(core.transfers.run, self._api.server.wait_answered)
         nursery.start_soon(core.store.run, events.on_meta_entry, events.handle, notifications.handle, name="streams")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 
 import trio
 
@@ -32,7 +32,9 @@ class NotificationHandler:
         log: Logger,
         *,
         count_harm: Callable[[Account, Stream, Notification], None],
+        lock_consumer: Callable[[Account, Stream, Consumer], AbstractAsyncContextManager[None]],
     ) -> None:
+        self._lock_consumer = lock_consumer
         self._count_harm = count_harm
         self._registry = registry
         self._lifecycle = lifecycle
@@ -90,4 +92,7 @@ class NotificationHandler:
     async def _delete_inactive(self, account: Account, stream: Stream, consumer: Consumer) -> None:
         # An ApiError means that it was deleted concurrently, or that leadership was lost.
         with Boundary(self._log, "the deletion of an inactive consumer"), suppress(ApiError):
-            await self._lifecycle.delete_consumer(account, stream, consumer)
+            async with self._lock_consumer(account, stream, consumer):
+                # An update replaces the object. If the consumer is still inactive then, the worker reports it again.
+                if stream.consumers.get(consumer.name) is consumer:
+                    await self._lifecycle.delete_consumer(account, stream, consumer)

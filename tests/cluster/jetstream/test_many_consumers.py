@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from services.shared.process.batches import PAGE_SIZE
+from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import JetStreamCluster
 
 HOUR_NS = 3600 * 10**9
@@ -56,3 +57,24 @@ async def test_new_consumer_limits_are_checked_wherever_the_stream_is_led(shared
         assert (await js.api("STREAM.UPDATE.S", **stream, consumer_limits=limits))["config"][
             "consumer_limits"
         ] == limits
+
+
+async def test_acknowledged_update_is_not_lost_to_the_former_inactive_threshold(shared_cluster):
+    """Each update follows its create at once, while the threshold of the create expires."""
+    names = NAMES[:100]
+    async with shared_cluster.client("n1") as js:
+        await js.create_stream("S", num_replicas=3)
+        for name in names:
+            for threshold_ns in (1, HOUR_NS):
+                config = {"durable_name": name, "inactive_threshold": threshold_ns}
+                body = json.dumps({"stream_name": "S", "config": config}).encode()
+                await js.send(f"$JS.API.CONSUMER.CREATE.S.{name}", body)
+        for _ in range(2 * len(names)):
+            assert "error" not in (await js.client.expect_message(within_s=60)).json()
+        await js.create_consumer("S", "last", inactive_threshold=1)
+
+        async def is_last_deleted():
+            return "last" not in (await js.api("CONSUMER.NAMES.S"))["consumers"]
+
+        await eventually(is_last_deleted, what="the deletion of the inactive consumer")
+        assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == names

@@ -27,7 +27,7 @@ from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.schema.errors import ApiError, as_api_error, unavailable
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.jetstream_node.transport.publisher import Publisher
@@ -218,6 +218,10 @@ class ApiServer:
         except Exception as error:
             self._finish(call, self._reject(call, error))
             return False
+
+    def lock_consumer(self, account: Account, stream: Stream, consumer: Consumer) -> StreamLock:
+        """Queue a change that no client requested behind the requests that change the consumer."""
+        return self._locks.enqueue((account.number, stream.name), consumer.name)
 
     def _choose_path(self, call: ApiCall) -> bool:
         account, endpoint = call.account, call.endpoint
