@@ -80,7 +80,7 @@ class Resolver:
         operators = plan.options.operators
         subjects = (*select_profile(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
         self._dialer = LinkDialer(plan, log)
-        self._link = RouterLink(self._dialer, subjects, on_connect=self._refresh_identity)
+        self._link = RouterLink(self._dialer, subjects, on_connect=self._on_link_connected)
         log.on_internal_error = lambda: self._link.publish(INTERNAL_ERRORS, RESOLVER_ROLE.encode())
         self._relay = self._make_relay() if plan.is_separate else None
         self._peer_lookups = PeerLookups(
@@ -91,9 +91,11 @@ class Resolver:
         self._account_server_fd = plan.sockets.get(ACCOUNT_SERVER_LISTENER)
         self._pack_received = trio.Event()
         self._pack_deadline = 0.0
+        self._link_connected = trio.Event()
 
-    def _refresh_identity(self) -> None:
+    def _on_link_connected(self) -> None:
         self._info = server_info(self._options, self._dialer.identity)
+        self._link_connected.set()
 
     def _make_relay(self) -> Relay:
         from services.resolver.relay import Relay  # Lazy import: rarely used.
@@ -353,18 +355,20 @@ class Resolver:
     # Peer synchronization.
 
     async def _sync_with_peers(self) -> None:
-        """Send a PACK request at the configured interval to fetch missing or newer JWTs."""
+        """Fetch missing or newer JWTs at the configured interval, and after the link to the router was down."""
         await self._link.is_up.wait()
         pause_s = INITIAL_BACKOFF_S
         while True:
-            self._pack_received = trio.Event()
+            self._pack_received, self._link_connected = trio.Event(), trio.Event()
             self._pack_deadline = trio.current_time() + self._timeout_s
             self._link.publish(_PACK, self._store.digest(), reply=self._inbox)
             with trio.move_on_after(self._timeout_s) as timeout:
                 await self._pack_received.wait()
             no_peers = timeout.cancelled_caught
             pause_s = min(pause_s * 2, self._interval_s) if no_peers else self._interval_s
-            await trio.sleep(pause_s)
+            with trio.move_on_after(pause_s):
+                await self._link_connected.wait()
+                pause_s = INITIAL_BACKOFF_S
 
     def _on_pack_response(self, message: Message) -> ClaimsResult | None:
         """Handle one line of a PACK response, or its terminator."""

@@ -15,6 +15,7 @@ from tests.kit.clusters import PAIRS, cluster_config, clustered_pair, pair_name
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jwts import UNLIMITED_ACCOUNT, Issuer, account_jwt, full_resolver_config, user_jwt
+from tests.kit.paused_thread import are_stopped
 from tests.kit.raw_client import Message, RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -179,3 +180,28 @@ async def test_older_jwt_does_not_replace_a_newer_one() -> None:
             error = (await system.request(subject, older.encode())).json()["error"]
             assert error["description"] == "jwt update resulted in error - a more recently issued JWT is stored"
         assert (await system.request(f"$SYS.REQ.ACCOUNT.{account.public}.CLAIMS.LOOKUP")).payload == newer.encode()
+
+
+async def test_update_missed_during_a_router_restart_is_fetched_at_once() -> None:
+    account = Issuer("account")
+    claims = {"limits": UNLIMITED_ACCOUNT, "type": "account", "version": 2}
+    older, newer = (OPERATOR.issue(account.public, claims, iat=issued_s) for issued_s in (1000, 2000))
+    config = CONFIG.replace('interval: "1s"', 'interval: "1h"')
+    async with AsyncExitStack() as stack:
+        seed = await stack.enter_async_context(running_server(ServerKind.NATSFLEET, config=cluster_config() + config))
+        client = await stack.enter_async_context(raw_client(seed))
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        assert "data" in (await system.request(UPDATE, older.encode())).json()
+        config = cluster_config(routes=(seed.port("cluster"),)) + config
+        other = await stack.enter_async_context(running_server(ServerKind.NATSFLEET, config=config))
+        stored = other.folder / "jwt" / f"{account.public}.jwt"
+        await eventually(stored.exists, what="the first synchronization")
+
+        router = other.role_pid("nf-router")
+        os.kill(router, signal.SIGSTOP)
+        try:
+            await eventually(lambda: are_stopped([router]), what="the router to stop")
+            assert "data" in (await system.request(UPDATE, newer.encode())).json()
+        finally:
+            os.kill(router, signal.SIGKILL)
+        await eventually(lambda: stored.read_text() == newer, what="the missed update")
