@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import trio
@@ -132,6 +132,7 @@ class EventDispatcher:
         self.on_unknown_account: Callable[[str], None] = lambda name: None
         self.is_traced: Callable[[int], bool] = lambda cid: True
         self._dropped = 0
+        self._batch: Sequence[Event] = ()
         self._prefixes: dict[int, str] = {}
         self._peer_handlers: list[PeerHandler] = []
         self.leafnodes: LeafnodeService | None = None
@@ -153,6 +154,7 @@ class EventDispatcher:
     def dispatch_pending(self) -> bool:
         """Dispatch up to EVENTS_MAX events and return whether there were any."""
         events = self._engine.events(at_most=EVENTS_MAX)
+        self._batch = events
         for event in events:
             try:
                 self._dispatch(event)
@@ -161,6 +163,7 @@ class EventDispatcher:
                 report_internal_error(self._log, f"the router's handler of {kind.__name__}", error)
                 if isinstance(event, _AwaitedEvent):
                     self._engine.close(event.cid, CloseReason.INTERNAL_ERROR, errors.INTERNAL_ERROR)
+        self._batch = ()
         self._system.flush(from_engine=True)
         return bool(events)
 
@@ -315,9 +318,12 @@ class EventDispatcher:
         if self.leafnodes is not None and (prefix := self.leafnodes.log_prefix(cid)):
             return prefix
         views = self._engine.connections([cid])
-        if not views:
+        # The engine reports a connection's last events together with its close.
+        closes = (event for event in self._batch if isinstance(event, ConnectionClosed) and event.cid == cid)
+        known = views[0] if views else next(closes, None)
+        if known is None:
             return self._prefixes.get(cid, f"cid:{cid}")
-        raw_metadata, accept_info = views[0].metadata, views[0].accept_info
+        raw_metadata, accept_info = known.metadata, known.accept_info
         if raw_metadata:
             return log_prefix_from_metadata(cid, decode_metadata(raw_metadata))
         return client_from_accept(cid, accept_info).log_prefix if accept_info else f"cid:{cid}"

@@ -11,7 +11,7 @@ from tests.conftest import Dial, StartServer
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JETSTREAM
 from tests.kit.monitoring import get
-from tests.kit.raw_client import RawClient
+from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
 BLOCK = b"NATS/1.0\r\nA: b\r\n\r\n"
@@ -175,6 +175,19 @@ async def test_subscription_violation_logs_sid(shared_server: StartServer, login
         'Subscription Violation - Subject "secret.b", Queue: "workers", SID x-1',
     ):
         await eventually(lambda line=line: f'"$G/user:u" - {line}\n' in server.log_text(), what=line)  # type: ignore[misc]
+
+
+async def test_violations_of_a_closed_connection_name_its_user() -> None:
+    config = "authorization { users: [ { user: u, password: p, permissions: { publish: { deny: secret } } } ] }"
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        async with raw_client(server) as client:
+            await client.connect(user="u", **{"pass": "p"})
+            await client.send(b"PUB secret 0\r\n\r\n" * 3)
+            for _ in range(3):
+                await client.expect_err('Permissions Violation for Publish to "secret"')
+        total = 'Publish Violation - Subject "secret" (violations not logged, starting with this one: 2)'
+        await eventually(lambda: total in server.log_text(), what="the total")
+        assert f'"$G/user:u" - {total}' in server.log_text()
 
 
 async def test_unsubscribe_traces_delsub(shared_server: StartServer, login: Dial) -> None:
