@@ -75,7 +75,7 @@ impl ForwardingEngine {
     }
 
     /// Runs a query for each step of a listing of subscriptions, and joins the results.
-    fn query_subs<T: Send + 'static>(
+    fn query_subs<T: Clone + Send + 'static>(
         &self,
         py: Python<'_>,
         cids: Vec<u64>,
@@ -86,7 +86,9 @@ impl ForwardingEngine {
             let read = read.clone();
             let found;
             (found, cursor) = self.query(py, move |event_loop| (read(event_loop.engine(), &mut cursor), cursor))?;
-            results.extend(found);
+            // The copy returns each step's memory to the forwarding thread's allocator. If all steps were freed
+            // together, that thread's next allocation would have to merge millions of free chunks.
+            results.extend_from_slice(&found);
         }
         Ok(results)
     }

@@ -26,6 +26,7 @@ from services.shared.wire.times import SECOND_NS
 
 INTERVAL_MIN_NS: Final = SECOND_NS
 INTERVAL_MAX_NS: Final = 60 * SECOND_NS
+SUBSCRIPTIONS_PER_STEP: Final = 4096
 
 
 class _Reading(NamedTuple):
@@ -112,12 +113,13 @@ class ConnectionEndpoints:
                 account=account,
                 matching_subscribers=partial(self._matching_subscribers, options),
             )
+        subscriptions = yield from self._subscriptions(page, options)
         return connz.connz(
             page,
             options,
             server_id=sources.server_id,
             clock=clock,
-            subscriptions=self._subscriptions(page, options),
+            subscriptions=subscriptions,
             certificates=self._certificates(page.rows) if options.auth else {},
         )
 
@@ -155,16 +157,30 @@ class ConnectionEndpoints:
             row.published = publishers.get(row.view.cid, "")
         return [row for row in rows if row.published]
 
-    def _subscriptions(self, page: connz.Page, options: ConnzOptions) -> Mapping[int, SubscriptionLists]:
+    def _subscriptions(self, page: connz.Page, options: ConnzOptions) -> Steps[Mapping[int, SubscriptionLists]]:
         """Return the rendered subscriptions of the page's open connections, if requested."""
-        cids = [row.view.cid for row in page.rows if row.closed is None]
+        rendered: dict[int, SubscriptionLists] = {}
+        if not (options.subscriptions or options.subscriptions_detail):
+            return rendered
+        cids: list[int] = []
+        count = 0
+        for view in (row.view for row in page.rows if row.closed is None):
+            if cids and count + view.subscriptions > SUBSCRIPTIONS_PER_STEP:
+                rendered |= self._render_subscriptions(cids, options)
+                cids, count = [], 0
+                yield
+            cids.append(view.cid)
+            count += view.subscriptions
+        rendered |= self._render_subscriptions(cids, options)
+        return rendered
+
+    def _render_subscriptions(self, cids: list[int], options: ConnzOptions) -> dict[int, SubscriptionLists]:
         if options.subscriptions_detail:
             by_cid: dict[int, list[SubscriptionView]] = {}
             for sub in self._sources.engine.subscriptions(cids):
                 by_cid.setdefault(sub.cid, []).append(sub)
             return {cid: render_subscriptions(subscriptions, detailed=True) for cid, subscriptions in by_cid.items()}
-        subjects = self._sources.engine.subjects(cids) if options.subscriptions else {}
-        return {cid: SubscriptionLists(each) for cid, each in subjects.items()}
+        return {cid: SubscriptionLists(each) for cid, each in self._sources.engine.subjects(cids).items()}
 
     def _certificates(self, rows: Sequence[connz.Row]) -> dict[int, list[CertificateInfo]]:
         """Return the peer certificates of open TLS connections, by connection ID."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from services.router.monitoring.connection_endpoints import SUBSCRIPTIONS_PER_STEP
 from services.shared.process.steps import STEP_SIZE
 from tests.kit.servers import running_server
 from tests.kit.system_client import system_client
@@ -38,3 +39,15 @@ async def test_pages_are_complete_and_every_request_gets_its_own(server_kind, lo
             response = await system.next_message()
             listed = json.loads(response.payload)["data"]["connections"]
             assert [each["authorized_user"] for each in listed] == [replies.pop(response.subject)]
+
+
+async def test_connz_lists_every_subscription_across_steps(server_kind, login):
+    counts = [SUBSCRIPTIONS_PER_STEP // 2, SUBSCRIPTIONS_PER_STEP + 1, 3, SUBSCRIPTIONS_PER_STEP]
+    expected = [{f"s.{number}.{sid}" for sid in range(count)} for number, count in enumerate(counts)]
+    async with running_server(server_kind, config=CONFIG) as server, system_client(server) as system:
+        for subjects in expected:
+            client = await login(server, user="u0", **{"pass": "p"})
+            await client.send("".join(f"SUB {each} {sid}\r\n" for sid, each in enumerate(subjects)).encode())
+            await client.ping_pong()
+        page = (await system.request(f"{PING}.CONNZ", b'{"acc":"A0","subscriptions":true}'))["data"]
+        assert [sorted(each["subscriptions_list"]) for each in page["connections"]] == list(map(sorted, expected))
