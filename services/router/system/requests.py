@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-import trio
 from msgspec import Struct
 
 from services.router.system.client import SystemClient
 from services.router.system.report_relay import ReportRelay
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.events import Delivery
-from services.shared.process.batches import run_steps
+from services.shared.process.batches import StepQueue, run_steps
 from services.shared.process.steps import Steps, run_at_once
 from services.shared.system.jetstream_status import STREAM_ENDPOINTS
 from services.shared.system.requests import EndpointError, Requester
@@ -120,14 +119,12 @@ class SystemRequests:
     __slots__ = (
         "_load",
         "_log",
-        "_long_response",
         "_names",
         "_numbers",
-        "_nursery",
+        "_responses",
         "_served",
         "_subjects",
         "_system_client",
-        "_unfinished",
         "is_peer",
         "is_role",
         "on_statsz_ping",
@@ -143,12 +140,9 @@ class SystemRequests:
         load: Callable[[], RouterEndpoints],
         has_jetstream: bool,
         log: Logger,
-        nursery: trio.Nursery,
+        responses: StepQueue,
     ) -> None:
-        self._nursery = nursery
-        self._long_response = trio.Lock()
-        """Only one is built at a time, because each holds a row for every connection or account."""
-        self._unfinished = 0
+        self._responses = responses
         self._log = log
         self._system_client = system_client
         self._numbers = numbers
@@ -183,31 +177,13 @@ class SystemRequests:
             request = self._parse_request(event)
             if request.requester.reply:
                 if self._accept(request):
-                    self._respond(event, request)
+                    self._responses.start(self._respond(event, request))
             elif request.endpoint == STATSZ:
                 self.on_statsz_ping()
 
-    def _respond(self, event: Delivery, request: _Request) -> None:
-        """Respond at once, or from a task if the response takes several steps."""
-        steps = self._build_in_steps(request.endpoint, request.body, request.requester)
-        try:
-            next(steps)
-        except StopIteration as done:
-            self._reply(request, done.value)
-            return
-        if self._unfinished >= WAITING_MAX:
-            self._reply(request, run_at_once(steps))
-            return
-        self._unfinished += 1
-        self._nursery.start_soon(self._finish_response, event, request, steps, name="system request")
-
-    async def _finish_response(self, event: Delivery, request: _Request, steps: Steps[bytes]) -> None:
+    def _respond(self, event: Delivery, request: _Request) -> Steps[None]:
         with self._boundary(event):
-            try:
-                async with self._long_response:
-                    self._reply(request, await run_steps(steps))
-            finally:
-                self._unfinished -= 1
+            self._reply(request, (yield from self._build_in_steps(request.endpoint, request.body, request.requester)))
 
     def _boundary(self, event: Delivery) -> Boundary:
         def respond() -> None:

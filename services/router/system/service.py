@@ -24,13 +24,14 @@ from services.router.system.limits.service import AccountLimits, Surroundings
 from services.router.system.limits.tracker import Links, PeerLinks
 from services.router.system.peer_requests import PeerRequests
 from services.router.system.report_relay import RELAY_TAG
-from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, ReloadRequests, SystemRequests
+from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, WAITING_MAX, ReloadRequests, SystemRequests
 from services.router.system.role_counts import INTERNAL_ERRORS_TAG, LONG_STEPS_TAG, InternalErrorCounts, LongStepCounts
 from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, RemoteRequestAnswered, TraceReported
 from services.shared.engine.handover import Admission
 from services.shared.engine.views import AccountView
+from services.shared.process.batches import StepQueue
 from services.shared.process.control import ReloadOutcome, ReloadRejections
 from services.shared.process.role_plan import RolePlan
 from services.shared.process.steps import run_at_once
@@ -137,7 +138,7 @@ class SystemService:
             load=self._load_endpoints,
             has_jetstream=self._has_jetstream,
             log=log,
-            nursery=nursery,
+            responses=StepQueue(nursery, name="system request", waiting_max=WAITING_MAX),
         )
         source = EventSource(
             server_id=plan.identity.server_id,

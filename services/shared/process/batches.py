@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from services.shared.process.steps import Steps
+from services.shared.process.steps import Steps, run_at_once
 
 T = TypeVar("T")
 
@@ -26,6 +26,36 @@ async def run_steps(steps: Steps[T]) -> T:
             result: T = done.value
             return result
         await trio.lowlevel.checkpoint()
+
+
+class StepQueue:
+    """Finishes long computations one at a time, so that only one of them holds its intermediate results."""
+
+    def __init__(self, nursery: trio.Nursery, *, name: str, waiting_max: int) -> None:
+        self._nursery = nursery
+        self._name = name
+        self._waiting_max = waiting_max
+        self._turn = trio.Lock()
+        self._unfinished = 0
+
+    def start(self, steps: Steps[None]) -> None:
+        """Run the first step now, and any others in a task. If too many computations wait, run all steps now."""
+        try:
+            next(steps)
+        except StopIteration:
+            return
+        if self._unfinished >= self._waiting_max:
+            run_at_once(steps)
+            return
+        self._unfinished += 1
+        self._nursery.start_soon(self._finish, steps, name=self._name)
+
+    async def _finish(self, steps: Steps[None]) -> None:
+        try:
+            async with self._turn:
+                await run_steps(steps)
+        finally:
+            self._unfinished -= 1
 
 
 async def for_each_batch(
