@@ -37,6 +37,7 @@ use self::payloads::{list_payloads, read_payloads, Payloads};
 pub(super) use self::read_only::ReadOnlyWal;
 use self::removals::Removals;
 use self::thread::WalThreads;
+use super::background::{start_writeback, WRITEBACK_BYTES};
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
 use super::file_system::{create_directory, overwrite_in_place};
@@ -319,12 +320,16 @@ impl WalDir {
             return Ok(());
         }
         self.perform_queued()?;
-        let content = &mut self.segment(segment)?.content;
-        content.file().pwrite_all(&vec![0; (zeros.end - zeros.start) as usize], zeros.start)?;
-        match parts {
-            [only] => content.write(offset, only).map(drop),
-            _ => content.write(offset, &parts.concat()).map(drop),
+        let is_sync_delayed = !self.writes_through;
+        let opened = self.segment(segment)?;
+        opened.content.file().pwrite_all(&vec![0; (zeros.end - zeros.start) as usize], zeros.start)?;
+        let written = opened.write_buffered(offset, parts, bytes)?;
+        let [start, end] = [written.start, written.end].map(|position| position - position % WRITEBACK_BYTES);
+        if is_sync_delayed && start < end {
+            // The worker fsyncs a full segment before it begins the next, and would otherwise wait for all of it.
+            start_writeback(opened.content.file(), start..end);
         }
+        Ok(())
     }
 
     fn observe_write(&mut self, bytes: usize) {
@@ -373,6 +378,19 @@ impl WalDir {
 }
 
 impl Segment {
+    /// Writes `parts`, which add up to `bytes`, through the page cache. Returns the range of the file that has changed.
+    fn write_buffered(&mut self, offset: u64, parts: &[Part<'_>], bytes: usize) -> io::Result<Range<u64>> {
+        if let [only] = parts {
+            return self.content.write(offset, only);
+        }
+        // A system call for each part is cheaper than copying large ones. Authenticated content is written in whole frames.
+        if bytes < parts.len() * LARGE_BYTES || self.content.is_authenticated() {
+            return self.content.write(offset, &parts.concat());
+        }
+        parts.iter().try_fold(offset, |at, part| self.content.write(at, part).map(|_| at + part.len() as u64))?;
+        self.content.extent(offset, bytes)
+    }
+
     /// Accounts for a write up to `end`. Returns the range after it to zero-fill, of at most `prefill_bytes`.
     fn extend_filled(&mut self, end: u64, prefill_bytes: u64) -> Range<u64> {
         if end <= self.filled {
@@ -423,9 +441,9 @@ impl WalFiles for WalDir {
         self.sync_segment(segment).map_err(|error| to_file_error(&error))
     }
 
-    /// An encrypted segment is written on this thread, which would have to wait for the payload files before it.
+    /// Each encrypted file has its own key, so a payload file could not become a block.
     fn accepts_payloads(&self) -> bool {
-        self.writes_through && !self.keys.is_enabled() && !self.payloads.is_paused()
+        !self.keys.is_enabled() && !self.payloads.is_paused()
     }
 
     fn write_payloads(&mut self, files: &[PayloadFile]) -> Result<(), FileError> {

@@ -87,6 +87,8 @@ struct Cluster {
     deaf_to_repairs: Vec<u32>,
     /// The number of stream workers for the next start.
     workers: usize,
+    /// The nodes' sync interval for the next start.
+    sync_interval: Duration,
     wall_ns: &'static AtomicU64,
 }
 
@@ -133,6 +135,7 @@ impl Cluster {
             sent: Vec::new(),
             packet_bytes: 0,
             deaf_to_repairs: Vec::new(),
+            sync_interval: Duration::ZERO,
             workers: 4,
         };
         for _ in 0..count {
@@ -171,7 +174,7 @@ impl Cluster {
     fn start(&mut self, number: u32) {
         let node = NodeConfig {
             directory: self.store_dir(number),
-            sync_interval: Duration::ZERO,
+            sync_interval: self.sync_interval,
             number,
             system_account: 1,
             raft_prefix: RAFT_PREFIX.into(),

@@ -191,10 +191,7 @@ impl<F: WalFiles> Wal<F> {
 
     /// Returns whether the next sync can write payload files. After a failure it must need no more than reserved space.
     pub fn accepts_payloads(&self) -> bool {
-        self.sync_interval_ns == 0
-            && self.space_error().is_none()
-            && !self.is_writing()
-            && self.files.accepts_payloads()
+        self.space_error().is_none() && !self.is_writing() && self.files.accepts_payloads()
     }
 
     /// Adds a payload file to the next sync, and returns its number within the segment that `sync` will return.

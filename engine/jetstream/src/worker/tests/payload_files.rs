@@ -84,6 +84,22 @@ fn large_batch_is_written_once_and_replayed_from_its_payload_file() {
 }
 
 #[test]
+fn node_with_a_sync_interval_writes_a_large_batch_once() {
+    let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+    cluster.sync_interval = Duration::from_secs(120);
+    cluster.restart(1, &placement, CONFIG);
+    cluster.worker(1).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since }, 0);
+    cluster.expect_payloads(1, 1..=1);
+    cluster.publish_numbered(2..=BATCH);
+    assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
+    // These are too few for a payload file, and reach the segment in several parts.
+    cluster.publish_numbered(BATCH + 1..=BATCH + 20);
+    assert!(!cluster.has_on_disk("log", "log", 2) && cluster.has_on_disk("log", "log", BATCH + 20));
+    cluster.restart(1, &placement, CONFIG);
+    cluster.expect_payloads(1, 1..=BATCH + 20);
+}
+
+#[test]
 fn store_that_is_not_finalized_gets_no_payload_files() {
     let (mut cluster, _) = Cluster::with_stream(1);
     cluster.worker(1).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since - 1 }, 0);
