@@ -18,6 +18,8 @@ const CACHED_BYTES: std::ops::RangeInclusive<usize> = (128 << 10)..=(32 << 20);
 const ALIGN: usize = 16;
 const BLOCKS_MAX: usize = 128;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
+const SORTING_BYTES: usize = 32 << 10;
+const SORTS_PER_STEP: usize = 2;
 
 static CACHE: Cache = Cache::new();
 
@@ -141,6 +143,16 @@ pub fn release_unused() -> Option<Duration> {
         CACHE.release_unused(crate::host::now());
         RELEASE_INTERVAL
     })
+}
+
+/// Has the system allocator merge and sort what a step of a long job has freed.
+///
+/// glibc leaves that to later allocations. After a million frees, the next few of them would take 90 ms together.
+pub(crate) fn sort_freed() {
+    // An allocation that no thread cache serves merges all small free chunks, and sorts up to 10,000.
+    for _ in 0..SORTS_PER_STEP {
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(SORTING_BYTES)));
+    }
 }
 
 /// Returns the cached blocks and the system allocator's free pages to the kernel. glibc keeps the pages that lie between

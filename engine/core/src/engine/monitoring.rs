@@ -34,6 +34,11 @@ impl Engine {
         ObjectCounts { subscriptions: self.subs.len(), connections: self.conns.len() }
     }
 
+    /// Returns whether interest is being sent or removed in steps.
+    pub fn has_interest_jobs(&self) -> bool {
+        self.interest_jobs.next_due_ns().is_some()
+    }
+
     /// Returns what was refused or dropped since the last call.
     pub fn take_refusals(&mut self) -> Vec<Refusals> {
         self.conns.events().refusals.take()

@@ -296,6 +296,9 @@ impl EventLoop {
             self.resume_cid(cid);
         }
         self.serve_turns();
+        if self.engine.has_interest_jobs() {
+            allocator::sort_freed();
+        }
         if self.memory.observe(self.engine.object_counts(), self.now_ns) {
             allocator::trim();
         }
