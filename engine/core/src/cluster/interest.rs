@@ -30,12 +30,15 @@ pub(crate) struct InterestOwner {
     pub kind: ConnKind,
     /// Leafnode cluster ID, or 0 if there is none.
     pub cluster: u32,
+    /// A route has relayed the interest of a leafnode.
+    pub is_relayed: bool,
 }
 
 impl InterestOwner {
     pub(crate) fn of(conns: &Connections, SubRef { id, slot, origin }: SubRef) -> Option<Self> {
         let conn = conns.get(slot)?;
-        Some(Self { sub_id: id, slot, kind: conn.kind, cluster: origin.unwrap_or(conn.cluster()) })
+        let cluster = origin.unwrap_or(conn.cluster());
+        Some(Self { sub_id: id, slot, kind: conn.kind, cluster, is_relayed: origin.is_some() })
     }
 
     /// The owner of the interest that a stream import creates in the exporting account. It has no cluster, because a

@@ -84,7 +84,7 @@ pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget,
     // So does a route whose message is a response that this server has readdressed, and routes like a client's publish.
     let may_return = || match peer.kind {
         ConnKind::JetStream => true,
-        ConnKind::Route if message.from_kind == ConnKind::Client => true,
+        ConnKind::Route | ConnKind::Sibling if message.from_kind == ConnKind::Client => true,
         _ => marks_for(message, conn) > 0,
     };
     let is_echo = peer.conn == message.from && !may_return();

@@ -1,7 +1,8 @@
 //! The sources of the interest in one subject, and how much of it each leafnode connection gets.
 //!
-//! A leafnode gets its account's interest from local clients, routes and, unless it is isolated, other leafnodes. A hub
-//! gets the interest of this server's clients, streams and leafnodes. Neither gets its own or that of its cluster.
+//! A leafnode gets its account's interest from local clients, routes and, unless it is isolated, the leafnodes of all
+//! nodes of this cluster. A hub gets the interest of this server's clients, streams and leafnodes. Neither gets its own
+//! or that of its cluster.
 
 use crate::cluster::interest::InterestOwner;
 use crate::cluster::is_callout_inbox;
@@ -15,10 +16,11 @@ enum Class {
     /// Routes and gateways.
     Remote,
     Leafnode,
-    Hub,
+    /// Hubs, and the leafnodes of the cluster's other nodes.
+    Distant,
 }
 
-const CLASSES: [Class; 4] = [Class::Local, Class::Remote, Class::Leafnode, Class::Hub];
+const CLASSES: [Class; 4] = [Class::Local, Class::Remote, Class::Leafnode, Class::Distant];
 
 /// The connections from which some interest is withheld, because it is their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,9 +57,10 @@ impl Source {
             ConnKind::Client | ConnKind::Link | ConnKind::JetStream | ConnKind::Sibling => Class::Local,
             // Outside the system account, each server handles the requests of its own clients.
             ConnKind::Internal if system || is_callout_inbox(subject) => Class::Local,
+            ConnKind::Route if owner.is_relayed => Class::Distant,
             ConnKind::Route | ConnKind::GatewayOut => Class::Remote,
             ConnKind::LeafSpoke => Class::Leafnode,
-            ConnKind::LeafHub => Class::Hub,
+            ConnKind::LeafHub => Class::Distant,
             _ => return None,
         };
         let is_public = !queue.is_some_and(is_router_queue) && !SubjectScope::classify(system, subject).is_internal();
@@ -85,7 +88,7 @@ impl Receiver {
             Class::Local => true,
             Class::Remote => !self.is_hub,
             Class::Leafnode => !self.is_isolated,
-            Class::Hub => !self.is_hub && !self.is_isolated,
+            Class::Distant => !self.is_hub && !self.is_isolated,
         }
     }
 

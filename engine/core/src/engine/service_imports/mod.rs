@@ -388,17 +388,17 @@ impl Engine {
             header_bytes: message.header_bytes,
             body: message.body,
         };
-        // The client of an open pull may have reconnected to another node, which a routed message would not reach.
-        let is_pull_output = response.response_type == ResponseType::Streamed
-            && (is_delivery(message.reply) || message.parts().0.starts_with(b"NATS/1.0 "));
+        // No other server has seen the response under this subject, so its way here must not limit its further hops.
         let from_kind = match message.from_kind {
-            ConnKind::Route if is_pull_output => ConnKind::Client,
+            ConnKind::Route | ConnKind::Sibling | ConnKind::GatewayIn | ConnKind::LeafHub => ConnKind::Client,
             kind => kind,
         };
         // The responding server could not see the original reply subject, so apply the API restriction here.
         let message = Message { from_kind, is_stream_output: may_be_stream_output(message.reply), ..*message };
         let delivered = self.deliver_in_account(&message, &to_requester, None);
-        // That client may also be reconnecting now.
+        // The client of an open pull may be reconnecting to another node.
+        let is_pull_output = response.response_type == ResponseType::Streamed
+            && (is_delivery(message.reply) || message.parts().0.starts_with(b"NATS/1.0 "));
         if delivered == 0 && !is_pull_output {
             self.services.responses.close(id);
             if let Some((id, _)) = open {
