@@ -193,7 +193,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     requester = Requester(store, publish=resources.engine.publish, use_scopes=options.feature_flags.js_api_reply_v2)
     interest = InterestWatches(store)
     surveyor = Surveyor(store, resources.engine, registry, settings, log)
-    source_links = SourceLinks(store, requester, meta.machine, domain=domain, log=log, harms=surveyor.harms)
+    source_links = SourceLinks(store, requester, interest, meta.machine, domain=domain, log=log, harms=surveyor.harms)
     lifecycle = StreamLifecycle(
         store,
         domain=domain,

@@ -31,7 +31,7 @@ pub mod messages {
     pub use natsfleet_core::role_link::stream_input::{
         ACK, DEAD_LETTER, DIRECT_GET, FLOW, KIND_BITS, PACKET, PUBLISH, PULL, SOURCED,
     };
-    pub use natsfleet_core::role_link::CONTROL_PLANE_WATCH;
+    pub use natsfleet_core::role_link::{CONTROL_PLANE_WATCH, RESPONDER_WATCH};
 
     pub use crate::engine::Message;
     pub use crate::streams::Subscription;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Final
 
 from msgspec import Struct
@@ -20,6 +21,9 @@ from services.shared.wire.times import rfc3339
 SECOND_NS: Final = 1_000_000_000
 ACK_WAIT_NS: Final = 22 * 3600 * SECOND_NS
 INACTIVE_NS: Final = 10 * SECOND_NS
+DOMAIN_HEARTBEAT_NS: Final = 10 * SECOND_NS
+"""The link to another domain may be metered. This must stay below `HEARTBEAT_TIMEOUT_NS`, also of earlier releases."""
+_DOMAIN_API: Final = re.compile(r"\$JS\.[^.]+\.API")
 
 
 class ConsumerRequest(Struct, frozen=True, kw_only=True):
@@ -45,6 +49,24 @@ def format_api_subject(source: StreamSource, action: str, *tokens: str) -> str:
     """Return the subject of a `CONSUMER` request to the origin. Empty tokens are left out."""
     api = f"{source.external.api}." if source.external.api else API_PREFIX
     return f"{api}CONSUMER.{action}.{'.'.join(filter(None, (source.name, *tokens)))}"
+
+
+def format_opening_subject(source: StreamSource, consumer_name: str) -> str:
+    """Return the subject of the request that creates the source's consumer, or resets the configured one."""
+    if source.consumer.name:
+        return format_api_subject(source, "RESET", source.consumer.name)
+    filters = _list_filters(source)
+    return format_api_subject(source, "CREATE", consumer_name, filters[0] if len(filters) == 1 else "")
+
+
+def _list_filters(source: StreamSource) -> list[str]:
+    filters = [transform.src for transform in source.subject_transforms if transform.src]
+    return [source.filter_subject] if source.filter_subject and not filters else filters
+
+
+def choose_heartbeat_ns(source: StreamSource) -> int:
+    """Return the interval to ask for. An origin sets that of a consumer that takes acks to one second."""
+    return DOMAIN_HEARTBEAT_NS if _DOMAIN_API.fullmatch(source.external.api) else SECOND_NS
 
 
 def build_consumer_request(
@@ -75,9 +97,7 @@ def build_consumer_request(
     name = format_consumer_name(stream, source, account=account, domain=domain)
     if not supports_sourcing:
         name = f"JS_{kind.upper()}_{token}"
-    filters = [transform.src for transform in source.subject_transforms if transform.src]
-    if not filters and source.filter_subject:
-        filters = [source.filter_subject]
+    filters = _list_filters(source)
     config = ConsumerConfig(
         name=name,
         deliver_subject=deliver,
@@ -86,7 +106,7 @@ def build_consumer_request(
         filter_subject=filters[0] if len(filters) == 1 else "",
         filter_subjects=tuple(filters) if len(filters) > 1 else (),
         flow_control=True,
-        idle_heartbeat=SECOND_NS,
+        idle_heartbeat=choose_heartbeat_ns(source),
         inactive_threshold=INACTIVE_NS,
         num_replicas=int(in_memory),
         mem_storage=in_memory,
@@ -105,7 +125,7 @@ def build_consumer_request(
     elif source.opt_start_time:
         config = replace(config, deliver_policy="by_start_time", opt_start_time=source.opt_start_time)
     return ConsumerRequest(
-        subject=format_api_subject(source, "CREATE", name, config.filter_subject),
+        subject=format_opening_subject(source, name),
         headers=build_identity_header(identity) if identity and supports_sourcing and kind == "src" else b"",
         origin=source.name,
         config=config,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import random
 import time
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Final, NamedTuple
 
 import trio
@@ -16,10 +17,13 @@ from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
+from services.jetstream_node.sourcing.consumer_request import format_opening_subject
 from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
+from services.jetstream_node.sourcing.presence import Presence
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.sources import format_label
+from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.engine import commands, queries
 from services.shared.engine.documents import SourceJson
 from services.shared.engine.messages import KIND_BITS, SOURCED, Subscription
@@ -35,7 +39,10 @@ HOLD_S: Final = 0.05
 """How long an unanswered request counts as in flight. Origins that are down must not hold up the others."""
 REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""
-STALL_TIMEOUT_S: Final = 10.0
+ABSENT_TIMEOUT_S: Final = sum(REQUEST_TIMEOUTS_S)
+"""An origin that is absent gets one attempt in place of those, because the router reports its return."""
+STALL_TIMEOUT_S: Final = 9.0
+"""How late a heartbeat may be."""
 STALL_TIMEOUT_MAX_S: Final = 160.0
 """The timeout doubles up to this while consumers deliver nothing at all: on a slow link, one message can take longer."""
 GAP_DELAY_S: Final = 0.25
@@ -80,7 +87,7 @@ class Pacer:
 
 
 class Link:
-    """Opens a consumer on the origin, and opens it again after a gap, a stall or a rejected message.
+    """Opens a consumer on the origin, and opens it again after a gap, a stall, a rejected message or an outage.
 
     `number` identifies the link in the stream worker's notifications. The links of a stream share one `pacer`.
     """
@@ -106,6 +113,9 @@ class Link:
         self._gap = trio.Event()
         self._retry = trio.Event()
         self._scope = trio.CancelScope()
+        self._presence = Presence(on_return=lambda: self._gap.set())
+        self._reached_s = -math.inf
+        """When the origin first answered after its last return."""
 
     def cancel(self) -> None:
         """End `run`."""
@@ -160,15 +170,21 @@ class Link:
         if error is None and self._difference:
             error = self._difference.info
         info = describe_source(self.origin.source, state, is_mirror=self.origin.is_mirror, error=error)
+        # The first heartbeat after an outage may be seconds away.
+        if (since_ns := (trio.current_time() - self._reached_s) * _SECOND_NS) < info.active:
+            info = replace(info, active=int(since_ns))
         # nats-server reports a mirror's filter once it has asked for the consumer.
         has_filter = not self.origin.is_mirror or info.error is not None or self.connected.is_set()
         return info if has_filter else replace(info, filter_subject="")
 
-    async def run(self, enabled: trio.Event) -> None:
+    async def run(self, enabled: trio.Event, interest: InterestWatches) -> None:
         """Connect once `enabled` is set, and stay connected until cancelled."""
-        with self._scope:
+        origin, presence = self.origin, self._presence
+        subject = format_opening_subject(origin.source, origin.consumer_name)
+        watching = presence.watching(interest, origin.account.number, subject)
+        with self._scope, watching if origin.source.external.api else nullcontext():
             await enabled.wait()
-            backoff_s, marker = 0.0, ""
+            backoff_s, failed_s, marker = 0.0, -math.inf, ""
             while True:
                 self._retry = trio.Event()
                 try:
@@ -179,10 +195,12 @@ class Link:
                     error = as_api_error(failure, self._log, "a mirror or source")
                     self._error = error.info
                     self.warn(f"cannot set up the consumer: {error.description!r}")
-                    # A long pause could miss every moment at which an unreliable link is up.
-                    is_transient = error.err_code in _TRANSIENT or isinstance(failure, NoResponseError)
-                    backoff_s = _next_backoff(backoff_s, is_transient=is_transient)
-                    await trio.sleep(backoff_s * random.uniform(*_JITTER))
+                    is_transient = error.err_code in _TRANSIENT or presence.is_starting
+                    backoff_s = 0.0 if presence.returned_s > failed_s else backoff_s
+                    backoff_s, failed_s = _next_backoff(backoff_s, is_transient=is_transient), trio.current_time()
+                    pause_s = BACKOFF_MAX_S if presence.is_absent else backoff_s
+                    with presence.until_return():
+                        await trio.sleep(pause_s * random.uniform(*_JITTER))
                     continue
                 if self._difference and consumer.takes_acks:
                     # Going on would acknowledge the messages that the mirror cannot store, and the origin drop them.
@@ -226,16 +244,29 @@ class Link:
             self._log.error(self._label(self._difference.description), self._about)
 
     async def _open(self, marker: str) -> OriginConsumer:
-        for timeout_s in REQUEST_TIMEOUTS_S:
-            try:
+        """Ask for a consumer. The attempts start over when the origin returns, because it has missed the earlier ones."""
+        while True:
+            with self._presence.until_return() as asking:
+                consumer = await self._ask(marker)
+            if not asking.cancel_called:
+                if self._reached_s < self._presence.returned_s:
+                    self._reached_s = trio.current_time()
+                return consumer
+
+    async def _ask(self, marker: str) -> OriginConsumer:
+        deadline = trio.current_time() + ABSENT_TIMEOUT_S
+        for usual_s in REQUEST_TIMEOUTS_S:
+            with suppress(NoResponseError):
                 async with self.pacer.turn():
                     state = await self._query_state()
                     progress = replace(state, identity=marker or state.identity)
+                    timeout_s = ABSENT_TIMEOUT_S if self._presence.is_absent else usual_s
                     consumer = await self.origin.open_consumer(progress, timeout_s=timeout_s)
                     self._count_missed(progress, consumer)
                     return consumer
-            except NoResponseError:
-                continue
+            if self._presence.is_absent:
+                await trio.sleep_until(deadline)
+                break
         raise NoResponseError
 
     def _count_missed(self, progress: SourceView, consumer: OriginConsumer) -> None:
@@ -272,7 +303,7 @@ class Link:
         try:
             self._error = None
             self.connected.set()
-            idle_s, timeout_s, has_delivered = 0.0, self._stall_timeout_s, False
+            idle_s, timeout_s, has_delivered = 0.0, consumer.heartbeat_s + self._stall_timeout_s, False
             while True:
                 with trio.move_on_after(timeout_s - idle_s):
                     await self._gap.wait()
@@ -282,7 +313,7 @@ class Link:
                 has_delivered |= not is_stalled
                 if self._gap.is_set() or is_stalled:
                     self._stall_timeout_s = (
-                        STALL_TIMEOUT_S if has_delivered else min(2 * timeout_s, STALL_TIMEOUT_MAX_S)
+                        STALL_TIMEOUT_S if has_delivered else min(2 * self._stall_timeout_s, STALL_TIMEOUT_MAX_S)
                     )
                     return state.error.description if state.error else ""
         finally:

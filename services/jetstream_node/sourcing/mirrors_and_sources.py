@@ -27,6 +27,7 @@ from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
 from services.jetstream_node.streams.staging import is_staged
+from services.jetstream_node.transport.interest import InterestWatches
 from services.jetstream_node.transport.requester import Requester
 from services.shared.engine import queries
 from services.shared.process.batches import for_each_batch
@@ -71,6 +72,7 @@ class SourceLinks:
         self,
         store: WorkerClient,
         requester: Requester,
+        interest: InterestWatches,
         machine: MetaStateMachine,
         *,
         domain: str,
@@ -82,6 +84,7 @@ class SourceLinks:
         self._domain = domain
         self._store = store
         self._requester = requester
+        self._interest = interest
         self._log = log
         self._links: dict[int, dict[int, Link]] = {}
         """By group, then by number, in the order of the configuration."""
@@ -116,7 +119,7 @@ class SourceLinks:
         if links:
             self._links[stream.group] = links
         if added:
-            self._nursery.start_soon(self._start_each, lambda link: link.run(self._enabled), added)
+            self._nursery.start_soon(self._start_each, lambda link: link.run(self._enabled, self._interest), added)
         self._remove([old for old in old_links if old.number not in links], remaining=links.values())
 
     def stop(self, group: int, *, deleted: bool) -> None:

@@ -11,9 +11,12 @@ from msgspec.structs import replace
 from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.consumer_request import (
+    DOMAIN_HEARTBEAT_NS,
+    SECOND_NS,
     build_consumer_request,
     format_api_subject,
     format_consumer_name,
+    format_opening_subject,
 )
 from services.jetstream_node.sourcing.identity import build_identity_header, mark_mirror, parse_identity
 from services.jetstream_node.streams.registry import Account, Stream
@@ -44,6 +47,7 @@ class OriginConsumer(Struct, frozen=True, kw_only=True):
     """The origin sequence before its first delivery; 0 if unknown."""
     takes_acks: bool
     has_messages: bool
+    heartbeat_s: float
 
 
 class _Error(Struct, frozen=True):
@@ -54,6 +58,7 @@ class _Error(Struct, frozen=True):
 
 class _Config(Struct, frozen=True):
     ack_policy: str = ""
+    idle_heartbeat: int = 0
 
 
 class _Delivered(Struct, frozen=True):
@@ -164,7 +169,7 @@ class OriginClient:
         return consumer
 
     async def _reset(self, identity: str, timeout_s: float) -> OriginConsumer:
-        subject = format_api_subject(self.source, "RESET", self.source.consumer.name)
+        subject = format_opening_subject(self.source, self.consumer_name)
         response = await self._request(
             subject, build_identity_header("" if self.is_mirror else identity), b"", timeout_s
         )
@@ -183,6 +188,7 @@ class OriginClient:
             after_seq=0 if delivered.consumer_seq else delivered.stream_seq,
             takes_acks=config.ack_policy == "flow_control",
             has_messages=bool(response.body.num_pending or delivered.consumer_seq),
+            heartbeat_s=min(max(config.idle_heartbeat, SECOND_NS), DOMAIN_HEARTBEAT_NS) / SECOND_NS,
         )
 
     async def _request(self, subject: str, headers: bytes, body: bytes, timeout_s: float) -> _Response:

@@ -1,4 +1,4 @@
-"""Watches subject interest through the router, to detect backup receivers and failed peers."""
+"""Watches subject interest through the router, to detect backup receivers, failed peers and the origins of sources."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Final
 import trio
 
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.messages import CONTROL_PLANE_WATCH
+from services.shared.engine.messages import CONTROL_PLANE_WATCH, RESPONDER_WATCH
 
 _BRIEF_WAIT_S: Final = 0.05
 
 
 class InterestWatches:
-    """The control plane's interest watches. Only literal subscriptions count, not matching wildcards."""
+    """The control plane's interest watches. Except for `watch_responders`, only literal subscriptions count."""
 
     def __init__(self, store: WorkerClient) -> None:
         self._store = store
@@ -27,10 +27,20 @@ class InterestWatches:
 
         Interest is false while the router is disconnected.
         """
-        watch = next(self._ids)
+        return self._start(next(self._ids), account, subject, on_change)
+
+    def watch_responders(self, account: int, subject: str, on_change: Callable[[bool], None]) -> int:
+        """Like `watch`, for whoever may answer an API request. Each further server that connects is reported too."""
+        return self._start(next(self._ids) | RESPONDER_WATCH, account, subject, on_change)
+
+    def _start(self, watch: int, account: int, subject: str, on_change: Callable[[bool], None]) -> int:
         self._callbacks[watch] = on_change
         self._store.watch(account, subject, "", watch)
         return watch
+
+    def unwatch(self, watch: int) -> None:
+        del self._callbacks[watch]
+        self._store.unwatch(watch)
 
     async def wait_for_subscriber(self, account: int, subject: str) -> None:
         """Wait until the subject has a subscriber."""
@@ -61,8 +71,7 @@ class InterestWatches:
         try:
             await done.wait()
         finally:
-            del self._callbacks[watch]
-            self._store.unwatch(watch)
+            self.unwatch(watch)
 
     def on_interest(self, watch: int, interested: bool) -> None:
         """Handle an interest change from the engine."""

@@ -12,7 +12,7 @@ from services.shared.wire.times import ZERO_TIME
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 HEARTBEAT_TIMEOUT_NS: Final = 15_000_000_000
-"""An origin stream sends a heartbeat every second; after this long without one it counts as disconnected."""
+"""An origin stream sends a heartbeat at least every 10 s; after this long without one it counts as disconnected."""
 STREAM_ENDPOINTS: Final = ("JSZ", "HEALTHZ", "RAFTZ")
 
 

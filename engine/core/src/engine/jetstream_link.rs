@@ -2,9 +2,13 @@
 
 use crate::engine::Engine;
 use crate::protocol::{GatewayReply, Message};
-use crate::role_link::watches::{Destination, Key, Watch};
+use crate::role_link::api_interest::LOCAL_API_PREFIX;
+use crate::role_link::watches::{may_be_remote_api, Destination, Key, Watch};
 use crate::role_link::Throttled;
 use crate::subjects::reserved::may_be_stream_output;
+
+/// A watch for responders follows this many service imports.
+const WATCHED_IMPORTS_MAX: usize = 8;
 
 impl Engine {
     /// Publishes a jetstream_node message as if it originated on this server. Returns the number of receivers.
@@ -45,9 +49,13 @@ impl Engine {
 
     fn check_watch(&mut self, key: &Key) {
         let Some(watch) = self.jetstream.watches.get(key).cloned() else { return };
-        let destination = self.destination_of(&watch);
+        let mut destination = self.destination_of(&watch);
+        if matches!(key, Key::Responder(_)) {
+            destination = destination.map(|to| self.follow_service_imports(to));
+        }
         let interested = destination.as_ref().is_some_and(|to| match key {
             Key::Deliver(_) => self.matcher().has_literal_interest(to, watch.queue.as_deref()),
+            Key::Responder(_) => self.may_have_responder(to),
             Key::Inbox(..) => self.has_interest(to),
         });
         self.jetstream.report_watch(&mut self.conns, key, &watch, destination, interested);
@@ -64,6 +72,40 @@ impl Engine {
         }
         let subject = GatewayReply::parse(subject).map_or(subject, |routed| routed.reply);
         Some(Destination { account, subject: subject.into() })
+    }
+
+    /// Returns the account and the subject under which a request finds its responder, or would find it.
+    fn follow_service_imports(&mut self, mut to: Destination) -> Destination {
+        for _ in 0..WATCHED_IMPORTS_MAX {
+            match self.exporter_of(&to).filter(|_| !self.has_remote_api(&to)) {
+                Some(next) => to = next,
+                None => break,
+            }
+        }
+        to
+    }
+
+    fn exporter_of(&mut self, to: &Destination) -> Option<Destination> {
+        let (imported, mut first) = (self.accounts.get(to.account)?.imported.as_ref()?, None);
+        imported.services.for_each_match(&to.subject, |found| first = first.or(found.first().copied()));
+        let (service, mut remote) = (imported.imports.services.get(first? as usize)?, Vec::new());
+        service.write_remote_subject(&to.subject, &mut remote);
+        let account = service.spec.exporter;
+        Some(Destination { account, subject: self.accounts.map_subject(&mut self.rng, account, remote)?.into() })
+    }
+
+    fn has_remote_api(&self, to: &Destination) -> bool {
+        self.accounts.get(to.account).is_some_and(|account| {
+            self.subs.any_match(account, &to.subject, |sub| may_be_remote_api(&sub.subject, sub.queue.as_deref()))
+        })
+    }
+
+    /// This cluster's own API, and a gateway in optimistic mode, may answer without a subscription.
+    fn may_have_responder(&self, to: &Destination) -> bool {
+        let mut gateways = self.gateways.outbound().iter().filter_map(|&slot| self.conns.get(slot)?.gateway.as_ref());
+        to.subject.starts_with(LOCAL_API_PREFIX)
+            || self.has_remote_api(to)
+            || gateways.any(|gateway| gateway.sends_optimistically(to.account, &to.subject))
     }
 
     fn has_interest(&mut self, to: &Destination) -> bool {

@@ -17,8 +17,8 @@ pub mod trace;
 pub(crate) mod watches;
 
 pub(crate) use jetstream_side::publish_group;
-pub use jetstream_side::CONTROL_PLANE_WATCH;
 pub(crate) use jetstream_side::{RouterLink, UNAVAILABLE_BODY};
+pub use jetstream_side::{CONTROL_PLANE_WATCH, RESPONDER_WATCH};
 pub(crate) use raft_connections::RaftConnections;
 pub(crate) use router_side::{overflow_bytes, JetStreamLink, LINK_BACKLOG_BYTES};
 pub use router_side::{Throttled, THROTTLED_READ_BYTES};

@@ -6,7 +6,7 @@ use crate::accounts::Accounts;
 use crate::connections::{Connections, BLOCKED_BYTES, LINK_PENDING_MAX};
 use crate::protocol::{ConnKind, GatewayReply, Message};
 use crate::role_link::control::{group_of, Address, Control};
-use crate::role_link::watches::{Destination, Key, Watch, Watches};
+use crate::role_link::watches::{may_be_remote_api, Destination, Key, Watch, Watches};
 use crate::settings::Settings;
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
 
@@ -134,8 +134,8 @@ impl JetStreamLink {
         let watches = &mut self.watches;
         match Control::parse(line) {
             Some(Control::Sequence { id }) => self.next_delivery = id,
-            Some(Control::Watch { id, address }) => watches.insert(Key::Deliver(id), watch(address, None, None)),
-            Some(Control::Unwatch { id }) => drop(watches.remove(&Key::Deliver(id))),
+            Some(Control::Watch { id, address }) => watches.insert(Key::of_watch(id), watch(address, None, None)),
+            Some(Control::Unwatch { id }) => drop(watches.remove(&Key::of_watch(id))),
             Some(Control::Probe { id, address, was_gone }) => {
                 let key = Key::Inbox(id, address.subject.into());
                 let before = if was_gone {
@@ -188,9 +188,9 @@ impl JetStreamLink {
         if queue == Some(THROTTLE_QUEUE) {
             self.released |= !added;
         } else if !self.watches.is_empty() {
-            self.watches.interest_changed(account, filter);
+            self.watches.interest_changed(account, filter, added && may_be_remote_api(filter, queue));
             for (exporter, remote) in accounts.exporter_subjects(account, filter) {
-                self.watches.interest_changed(exporter, &remote);
+                self.watches.interest_changed(exporter, &remote, false);
             }
         }
     }
@@ -263,7 +263,7 @@ impl JetStreamLink {
         let is_early = watch.interested.is_none() && GatewayReply::parse(&watch.subject).is_some();
         let was_gone = watch.interested == Some(false);
         match *key {
-            Key::Deliver(id) if watch.interested != Some(interested) => {
+            Key::Deliver(id) | Key::Responder(id) if watch.interested != Some(interested) => {
                 self.send_to_jetstream(conns, Control::Interest { id, interested });
             }
             Key::Inbox(id, _) if !interested && !is_early && !was_gone => {

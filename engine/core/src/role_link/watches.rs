@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 
+use crate::role_link::api_interest::LOCAL_API_PREFIX;
+use crate::role_link::{CONTROL_PLANE_WATCH, RESPONDER_WATCH};
 use crate::subjects::subject;
 
 /// Identifies a watch.
@@ -11,8 +13,25 @@ use crate::subjects::subject;
 pub(crate) enum Key {
     /// A deliver subject, watched until it is unwatched.
     Deliver(u64),
+    /// The subject of a request, watched until it is unwatched.
+    Responder(u64),
     /// The inbox of a pull request, watched until the probe expires.
     Inbox(u64, Box<[u8]>),
+}
+
+impl Key {
+    /// Returns the key for the ID of a `WATCH` line.
+    pub fn of_watch(id: u64) -> Self {
+        match id & CONTROL_PLANE_WATCH != 0 && id & RESPONDER_WATCH != 0 {
+            true => Self::Responder(id),
+            false => Self::Deliver(id),
+        }
+    }
+}
+
+/// Whether a subscription can be that of another JetStream's API. One that begins with a wildcard only observes.
+pub(crate) fn may_be_remote_api(filter: &[u8], queue: Option<&[u8]>) -> bool {
+    queue.is_none() && !matches!(filter.first(), Some(b'*' | b'>')) && !filter.starts_with(LOCAL_API_PREFIX)
 }
 
 /// The final target of a watched subject, after mappings and service import replies.
@@ -59,7 +78,7 @@ impl Watches {
     pub fn inboxes(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.by_key.keys().filter_map(|key| match key {
             Key::Inbox(id, inbox) => Some((*id, &**inbox)),
-            Key::Deliver(_) => None,
+            Key::Deliver(_) | Key::Responder(_) => None,
         })
     }
 
@@ -99,17 +118,24 @@ impl Watches {
         }
     }
 
-    /// Marks the watches affected by a subscription change on `filter` as dirty.
-    pub fn interest_changed(&mut self, account: u32, filter: &[u8]) {
+    /// Marks the watches affected by a subscription change on `filter` as dirty. `is_new_responder` makes those for
+    /// responders report again, because a site can return while its previous connection is still open.
+    pub fn interest_changed(&mut self, account: u32, filter: &[u8], is_new_responder: bool) {
         let Some(subjects) = self.by_destination.get(&account) else { return };
+        let mut mark = |key: &Key| {
+            if is_new_responder && matches!(key, Key::Responder(_)) {
+                self.by_key.entry(key.clone()).and_modify(|watch| watch.interested = None);
+            }
+            self.dirty.insert(key.clone());
+        };
         if !subject::has_wildcard(filter) {
-            return self.dirty.extend(subjects.get(filter).into_iter().flatten().cloned());
+            return subjects.get(filter).into_iter().flatten().for_each(mark);
         }
         let prefix = filter.split(|&byte| byte == b'*' || byte == b'>').next().unwrap_or(&[]);
         let candidates = subjects.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         for (watched, keys) in candidates.take_while(|(watched, _)| watched.starts_with(prefix)) {
             if subject::matches(filter, watched) {
-                self.dirty.extend(keys.iter().cloned());
+                keys.iter().for_each(&mut mark);
             }
         }
     }

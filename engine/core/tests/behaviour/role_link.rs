@@ -10,6 +10,7 @@ use natsfleet_core::role_link::stream_input::{
     records, Capacity, INBOX_GONE, INTEREST, PACKET_RESERVE_BYTES, PUBLISH, UNDELIVERED,
 };
 use natsfleet_core::role_link::stream_output::{push_probe, MessageWriter};
+use natsfleet_core::role_link::{CONTROL_PLANE_WATCH, RESPONDER_WATCH};
 
 const CAPACITY: Capacity = Capacity { bytes: PACKET_RESERVE_BYTES + (1 << 20), publishes: 1000 };
 const GROUP: u32 = 9;
@@ -276,6 +277,27 @@ fn watch_reports_literal_queue_interest() {
     node.jetstream.unwatch_interest(WATCH);
     node.client_send("SUB deliver workers 2\r\n");
     assert_eq!(node.interest(), None);
+}
+
+#[test]
+fn responder_watch_reports_each_new_responder_and_no_observer() {
+    let mut node = Node::new();
+    let reports = |node: &mut Node, input: &str| {
+        node.client_send(input);
+        node.run_until_idle();
+        let events = std::iter::from_fn(|| node.jetstream.events().pop());
+        let reported = events.filter_map(|event| match event {
+            Event::InterestChanged { interested, .. } => Some(interested),
+            _ => None,
+        });
+        reported.collect::<Vec<_>>()
+    };
+    node.jetstream.watch_interest(0, b"$JS.shop.API.CONSUMER.CREATE.S", None, CONTROL_PLANE_WATCH | RESPONDER_WATCH);
+    assert_eq!(reports(&mut node, "SUB > 1\r\nSUB $JS.other.API.> 2\r\n"), [false]);
+    assert_eq!(reports(&mut node, "SUB $JS.shop.API.CONSUMER.> 3\r\n"), [true]);
+    assert_eq!(reports(&mut node, "SUB $JS.shop.API.CONSUMER.> 4\r\n"), [true]);
+    assert!(reports(&mut node, "UNSUB 3\r\nSUB *.shop.> 5\r\n").is_empty());
+    assert_eq!(reports(&mut node, "UNSUB 4\r\n"), [false]);
 }
 
 #[test]
