@@ -545,6 +545,17 @@ tests:
             exp_annotations: {summary: "n1:8222 has rejected a reload; see the log.", runbook: "docs/runbook.md#reloadrejected"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_problem{kind="LeafnodeDuplicated", instance="n1:8222", account="A", reason="shop"}', values: _x20 1x40}
+      - {series: 'natsfleet_problem{kind="LeafnodeDuplicated", instance="n2:8222", account="A", reason="shop"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetLeafnodeDuplicated, eval_time: 19m}
+      - alertname: NatsfleetLeafnodeDuplicated
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: "A", reason: "shop"}
+            exp_annotations: {summary: "Two leafnodes in account A are named shop.", runbook: "docs/runbook.md#leafnodeduplicated"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_problem{kind="GatewayDown", instance="n1:8222", reason="west"}', values: _x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetGatewayDown, eval_time: 19m}

@@ -356,6 +356,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has rejected a reload; see the log."
           runbook: docs/runbook.md#reloadrejected
+      - alert: NatsfleetLeafnodeDuplicated
+        expr: max by (account, reason) (natsfleet_problem{kind="LeafnodeDuplicated"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Two leafnodes in account {{ $labels.account }} are named {{ $labels.reason }}."
+          runbook: docs/runbook.md#leafnodeduplicated
       - alert: NatsfleetGatewayDown
         expr: max by (instance, reason) (natsfleet_problem{kind="GatewayDown"}) > 0
         for: 1m

@@ -110,6 +110,7 @@ class Router:
             peers=self._cluster.peers,
             leafnodes=self._leafnodes.peers,
             hub_errors=self._leafnodes.list_errors,
+            duplicate_leafnodes=self._leafnodes.list_duplicates,
             clusters=self._cluster.remote_clusters,
             unreachable_routes=lambda: self._roles.unreachable_routes(),
             ocsp_cache=lambda: self._ocsp.cache_statistics(),
@@ -234,6 +235,7 @@ class Router:
         self._client_setup.leafnodes = service.acceptor
         self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
         service.connect_handler.on_connected = self._system.on_leafnode_connected
+        self._system.compare_sites(service.connect_handler)
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:
         """Start accepting clients once the staples are here, each configured route was tried and some streams are open."""

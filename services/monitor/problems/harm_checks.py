@@ -62,6 +62,7 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
     """Yield the problems of these nodes. Those that several of them report are merged."""
     yield from _check_harms(nodes, now_s)
     yield from _check_limits(nodes)
+    yield from _check_leafnode_names(nodes)
     for node in nodes:
         yield from _check_router(node.name, node.router) if node.router else ()
         yield from _check_consumers(node.jetstream) if node.jetstream else ()
@@ -102,6 +103,19 @@ def _check_limits(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
         used, most = (format_bytes(each) if limit in _SIZE_LIMITS else f"{each:,}" for each in (use.used, use.max))
         title = f"{'is near' if use.used < use.max else 'has reached'} its {limit}"
         yield _build("LimitNear", about, title, f"It uses {used} of {most}.", reason=limit)
+
+
+def _check_leafnode_names(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
+    reported = (each for node in nodes if node.router for each in node.router.duplicate_leafnodes)
+    for (account, name), duplicate in {(each.account, each.name): each for each in reported}.items():
+        cause = (
+            f"Two running servers, at {' and '.join(duplicate.ips)}, connect to account {account} under that name. "
+            "They replace each other at one node of the hub, and may both answer for one domain at different nodes."
+        )
+        title, stream = f"Two edge sites are named {name}", StreamName(account, "")
+        yield build_problem(
+            "LeafnodeDuplicated", title, cause, duplicate.since_s, reason=name, stream=stream, leafnode=name
+        )
 
 
 def _check_router(name: str, router: RouterReport) -> Iterator[Problem]:

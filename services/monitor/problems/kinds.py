@@ -60,6 +60,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "ReloadRejected": Kind("warning", "Correct the configuration and reload again. A restart may fail until then."),
     "GatewayDown": Kind("warning", "Check that cluster, the link to it, and the gateway's credentials."),
     "LeafnodeMissing": Kind("warning", "Check the edge site's process, link and credentials."),
+    "LeafnodeDuplicated": Kind("warning", "Give each of the two sites a server name and a domain of its own."),
     "HubUnreachable": Kind("warning", "Check the link to the hub, and this site's credentials."),
     "DomainSplit": Kind("warning", "Give this site a domain of its own, or move its streams to the hub."),
     "SourceSilent": Kind("warning", "Check that the origin stream exists and that its site is connected."),
@@ -93,7 +94,7 @@ class Problem(Struct, frozen=True, kw_only=True, omit_defaults=True):
     cause: str
     action: str
     reason: str = ""
-    """Tells the problems of one kind and object apart: the cause of the harm, the limit or the remote cluster."""
+    """Tells the problems of one kind and object apart: the cause of the harm, the limit, or the remote's name."""
     since: str = ""
     is_first_seen: bool = False
     server: str = ""

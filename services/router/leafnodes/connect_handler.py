@@ -21,6 +21,7 @@ from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePerm
 from services.router.auth.result import Authorized, ConnectionLimits, Rejected
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode
+from services.router.leafnodes.duplicates import Duplicates
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions, check_leafnode, reject_leafnode
 from services.router.leafnodes.protocol import (
@@ -69,6 +70,7 @@ class LeafConnectHandler:
         "_pending",
         "_permission_cache",
         "cluster",
+        "duplicates",
         "on_connected",
         "policy",
         "registry",
@@ -87,6 +89,7 @@ class LeafConnectHandler:
         self.policy = policy
         self.server = server
         self.registry = LeafRegistry(core.counts)
+        self.duplicates = Duplicates(core.log)
         self.cluster = cluster
         self._engine = core.engine
         self._numbers = core.numbers
@@ -375,6 +378,7 @@ class LeafConnectHandler:
         if duplicate is not None:
             text = CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION.text
             self._engine.close(duplicate.cid, CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION, text)
+            self.duplicates.on_replaced(duplicate.site, peer.site, self._logins.wall_ns() / 1e9)
         del self._pending[pending.cid]
         self.registry.add(peer)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"

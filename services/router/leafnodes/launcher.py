@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
     from services.router.leafnodes.registry import LeafPeer
     from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService
+    from services.shared.system.reports import DuplicateLeafnode
 
 MOVE_TIMEOUT_S: Final = 2.0
 
@@ -51,6 +53,9 @@ class LeafnodeLauncher:
 
     def list_errors(self) -> list[str]:
         return [] if self._service is None else self._service.list_errors()
+
+    def list_duplicates(self) -> list[DuplicateLeafnode]:
+        return [] if self._service is None else list(self._service.connect_handler.duplicates.report(time.time()))
 
     def prepare(self, options: Options, directory: AuthDirectory, checks: ChecksFor) -> LeafnodeConfig | None:
         """Compile the leafnode options, or return None if this router has never had leafnodes enabled."""

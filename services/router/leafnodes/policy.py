@@ -55,6 +55,7 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
     min_version: str
     isolate: bool
     ping_interval_ns: int
+    ping_max: int
     websocket_ping_interval_ns: int = 0
     timeouts: TimeoutOverrides
     open_accounts: frozenset[str] = frozenset()
@@ -69,6 +70,10 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
     def ping_interval_for(self, *, websocket: bool) -> int:
         """Return a connection's ping interval in nanoseconds. That of the `websocket` block wins where it applies."""
         return (websocket and self.websocket_ping_interval_ns) or self.ping_interval_ns
+
+    def silence_max_ns(self, *, websocket: bool) -> int:
+        """Return a time within which a silent connection has been closed, with one interval as a margin."""
+        return (self.ping_max + 2) * self.ping_interval_for(websocket=websocket)
 
     def blocked_subjects(self, account: str, *, is_system: bool) -> tuple[str, ...]:
         """Return the JetStream subjects denied on this account's leafnode connections."""
@@ -105,6 +110,7 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
         isolate=leafnodes.isolate,
         pinned_certs=() if leafnodes.tls is None else leafnodes.tls.pinned_certs,
         ping_interval_ns=leafnodes.ping_interval_ns or options.ping_interval_ns,
+        ping_max=leafnodes.ping_max if leafnodes.ping_max > 0 else options.ping_max,
         websocket_ping_interval_ns=0 if options.websocket is None else max(options.websocket.ping_interval_ns, 0),
         timeouts=peer_timeouts(
             write_deadline_ns=leafnodes.write_deadline_ns,

@@ -11,6 +11,7 @@ from services.router.auth.authenticate import AuthContext
 from services.router.auth.directory import ConnectionType, ListenerKind
 from services.router.connections.counts import ConnectionCounts, Count
 from services.router.connections.metadata import ConnectionMetadata
+from services.router.leafnodes.duplicates import Site, SiteName
 from services.shared.engine.native import TlsSession
 from services.shared.identity.certificates import PeerCertificate
 
@@ -48,6 +49,10 @@ class LeafPeer(Struct, frozen=True, kw_only=True):
     def remote_name(self) -> str:
         """The peer's server name, falling back to its ID."""
         return self.name or self.server_id
+
+    @property
+    def site(self) -> Site:
+        return Site(SiteName(self.account, self.cluster, self.name), self.server_id, self.ip)
 
     @property
     def metadata(self) -> ConnectionMetadata:

@@ -33,7 +33,7 @@ from services.shared.engine.handover import Admission
 from services.shared.engine.views import AccountView
 from services.shared.process.batches import StepQueue
 from services.shared.process.control import ReloadOutcome, ReloadRejections
-from services.shared.process.role_plan import RolePlan
+from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
 from services.shared.process.steps import run_at_once
 from services.shared.process.ticks import deadline_after
 from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
@@ -45,6 +45,7 @@ from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import encode_json
 
 if TYPE_CHECKING:
+    from services.router.leafnodes.connect_handler import LeafConnectHandler
     from services.router.leafnodes.registry import LeafPeer
     from services.router.monitoring.endpoints import RouterEndpoints
     from services.router.monitoring.pages.process import ProfilezOptions
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from services.router.system.tracer import Tracer
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
+    from services.shared.system.reports import DuplicateLeafnode
     from services.shared.system.requests import Requester
 
 
@@ -71,6 +73,7 @@ class Topology(Struct, frozen=True, kw_only=True):
     clusters: Callable[[], RemoteClusters | None]
     unreachable_routes: Callable[[], list[str]]
     hub_errors: Callable[[], list[str]]
+    duplicate_leafnodes: Callable[[], list[DuplicateLeafnode]]
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
 
     def route_links(self) -> Links:
@@ -263,6 +266,13 @@ class SystemService:
         self.events.leafnode_connected(describe_leafnode(peer), solicited=peer.solicited)
         if peer.solicited:
             self.flush()
+
+    def compare_sites(self, leafnodes: LeafConnectHandler) -> None:
+        """If this node is a hub, start looking for the names of its sites at the other nodes."""
+        if LEAF_LISTENER in self._plan.sockets:
+            from services.router.system.site_lists import SiteLists
+
+            self._nursery.start_soon(SiteLists(leafnodes, self.peers, self._log).run, name="leafnode names")
 
     def on_handshake_failed(self, closed: ClosedConnection, is_harm: bool) -> None:
         """Publish the disconnect event for a client that closed before handover, and count it if it `is_harm`."""
@@ -492,6 +502,7 @@ class SystemService:
             cluster_of=self.events.known.cluster_of,
             unreachable_routes=self._topology.unreachable_routes,
             hub_errors=self._topology.hub_errors,
+            duplicate_leafnodes=self._topology.duplicate_leafnodes,
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             long_steps=self.long_steps.totals,

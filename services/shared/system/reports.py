@@ -87,6 +87,15 @@ class DepartedLeafnode(msgspec.Struct, frozen=True):
     since_s: float
 
 
+class DuplicateLeafnode(msgspec.Struct, frozen=True):
+    """A name that the running servers at `ips` share."""
+
+    name: str
+    account: str
+    ips: list[str]
+    since_s: float
+
+
 class Rates(msgspec.Struct, frozen=True):
     """How a connection's counters change per second. `pending_bytes` is positive while it falls behind."""
 
@@ -125,6 +134,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     long_steps: list[LongSteps] = []
     login_failures: LoginFailures = LoginFailures()
     departed_leafnodes: list[DepartedLeafnode] = []
+    duplicate_leafnodes: list[DuplicateLeafnode] = []
     certificate_error: str = ""
     """Why changed certificate files are not in use."""
     reload_error: str = ""

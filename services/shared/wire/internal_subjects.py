@@ -34,6 +34,9 @@ USER_CONNECTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.USERS"
 LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
 """Asks routers to send all of those connections again."""
 
+LEAFNODE_SITES: Final = f"{CLUSTER_PREFIX}LEAFNODES.SITES"
+"""Each node's sites, among which the others look for the names of their own."""
+
 API_CLAIM: Final = f"{CLUSTER_PREFIX}LEADS"
 """The subject of the meta leader's claim. A stream's leader adds the stream's name, and claims in its account."""
 

@@ -87,6 +87,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
             if clusters is not None and name != clusters.name and clusters.outbound(name) is None
         ],
         expected_leafnodes=sorted(options.fleet.expected_leafnodes),
+        duplicate_leafnodes=sources.duplicate_leafnodes(),
         is_lame_duck=sources.is_lame_duck(),
         stopped_servers=sources.stopped_servers(),
         login_failures=sum_login_failures(logins),

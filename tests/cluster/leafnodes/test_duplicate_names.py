@@ -1,0 +1,52 @@
+"""Two running sites with one name are named by the hub's log, its problem list and the series of an alert."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.cluster.leafnodes.test_hub_cluster import remote, start_hub
+from tests.kit.console import problems, until_problem
+from tests.kit.deployments import Deployment
+from tests.kit.eventually import consistently, eventually
+from tests.kit.fault_proxy import BlockedDirection, fault_proxy_to
+from tests.kit.monitoring import get
+from tests.kit.servers import ServerKind, running_server
+
+FAST_PINGS = 'ping_interval: "500ms", ping_max: 2'
+WARNING = re.compile(r'\[WRN\].*Two leafnodes are named "shop" in account "APP"')
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"], ids=["same node", "different nodes"])
+async def test_clones_are_named(fleet: Deployment, node: str) -> None:
+    listeners = start_hub(fleet, FAST_PINGS)
+    fleet.start("shop", remote(listeners["n1"]))
+    async with running_server(ServerKind.NATSFLEET, config=f"server_name: shop\n{remote(listeners[node])}"):
+        problem = await until_problem(fleet["n1"], "LeafnodeDuplicated", within_s=20)
+        assert (problem["leafnode"], problem["account"]) == ("shop", "APP")
+        await eventually(lambda: WARNING.search(fleet["n1"].log_text()))
+        series = 'natsfleet_problem{account="APP",account_id="APP",kind="LeafnodeDuplicated",reason="shop"} 1'
+        assert series in (await get(fleet["n1"], "/metrics")).text
+        assert len(await problems(fleet["n1"], "LeafnodeDuplicated")) == 1
+        assert len(WARNING.findall(fleet["n1"].log_text())) == 1
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"], ids=["same node", "different nodes"])
+async def test_site_that_restarts_behind_a_dead_link_is_no_clone(fleet: Deployment, node: str) -> None:
+    listeners = start_hub(fleet, FAST_PINGS)
+
+    async def is_connected() -> bool:
+        return bool((await get(fleet["n1"], "/leafz")).json()["leafnodes"])
+
+    async def is_unreported() -> bool:
+        return not any(WARNING.search(fleet[name].log_text()) for name in listeners)
+
+    async with fault_proxy_to(int(listeners["n1"].rpartition(":")[2])) as cable:
+        fleet.start("shop", remote(f"127.0.0.1:{cable.port}"))
+        await eventually(is_connected)
+        await consistently(is_unreported, for_s=3)
+        cable.block(BlockedDirection.BOTH)
+        fleet.start("shop", remote(listeners[node]))
+        await consistently(is_unreported, for_s=4)
+    assert await problems(fleet["n1"], "LeafnodeDuplicated") == []
