@@ -312,6 +312,7 @@ class JetStreamService:
         look_up = self._look_up if options.operators.has_dynamic_resolver else None
         self._backup_access.configure(options.fleet.backup_grant, look_up=look_up)
         self._core.settings.backup_interval_ns = options.fleet.backup_interval_ns
+        self._core.settings.metrics_objects_max = options.fleet.metrics_objects_max
 
     def _restrict_reads(self, names: frozenset[str]) -> None:
         resources = self._core.resources

@@ -17,7 +17,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.monitoring.incidents import IncidentReporter
-from services.jetstream_node.monitoring.survey import LISTED_MAX, Surveyor
+from services.jetstream_node.monitoring.survey import Surveyor
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import Origins
@@ -29,6 +29,8 @@ from services.shared.system.jetstream_status import Source
 from services.shared.system.reports import AccountBackup
 from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT
 
+LISTED_MAX: Final = 100
+"""The limit on each kind of finding that only the console shows."""
 BACKUPS_LISTED_MAX: Final = 1000
 OVERDUE_INTERVALS: Final = 1.5
 """A run may take longer than the previous one, so a backup is not overdue after exactly one interval."""

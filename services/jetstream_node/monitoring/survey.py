@@ -27,9 +27,6 @@ from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 
 INTERVAL_S: Final = 5.0
-LISTED_MAX: Final = 100
-"""The limit on each kind of finding."""
-WAITS_MAX: Final = 256
 SLOW_FSYNC_S: Final = 0.25
 ACCOUNTS_PER_STEP: Final = 1000
 _DROPS: Final = {
@@ -104,11 +101,11 @@ class Surveyor:
             self.harms.add("slow_fsync", time.time(), count=self._slow_fsyncs - before, detail=detail)
 
     async def _survey(self) -> SurveyResult:
-        result, request = SurveyResult(), Survey(group=0, after="", views=LISTED_MAX)
+        result, request = SurveyResult(), Survey(group=0, after="", views=reports.FINDINGS_MAX)
         result.clock = await self._store.operate(ClockProblem())
         result.near_limits += [
             reports.LimitUse(each.usage.limit, each.usage.used, each.usage.max, self._name_account(each.account))
-            for each in (await self._store.operate(NearQuotas()))[:LISTED_MAX]
+            for each in (await self._store.operate(NearQuotas()))[: reports.FINDINGS_MAX]
         ]
         while True:
             step = await self._store.operate(request)
@@ -116,15 +113,15 @@ class Surveyor:
                 if (registered := self._registry.by_group.get(group)) is not None:
                     self._count_harm(*registered, found)
                     self._add_findings(result, *registered, found)
-            result.waits = nlargest(WAITS_MAX, result.waits, key=lambda wait: wait.age_s)
+            result.waits = nlargest(self._settings.metrics_objects_max, result.waits, key=lambda wait: wait.age_s)
             if not step.group:
                 break
-            request = Survey(step.group, step.after, views=LISTED_MAX - len(result.troubled))
+            request = Survey(step.group, step.after, views=reports.FINDINGS_MAX - len(result.troubled))
         for number, account in enumerate(list(self._registry.accounts.values()), 1):
             result.near_limits += _list_stream_counts(account) if account.streams else ()
             if number % ACCOUNTS_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
-        del result.near_limits[LISTED_MAX:], result.stuck_letters[LISTED_MAX:]
+        del result.near_limits[reports.FINDINGS_MAX :], result.stuck_letters[reports.FINDINGS_MAX :]
         return result
 
     def _count_harm(self, account: Account, stream: Stream, found: StreamSurvey) -> None:

@@ -22,6 +22,7 @@ class NodeSettings:
         self.allows_sync_intervals: Final = options.fleet.stream_sync_intervals
         self.reads_locally: Final = options.fleet.local_reads
         self.backup_interval_ns = options.fleet.backup_interval_ns
+        self.metrics_objects_max = options.fleet.metrics_objects_max
         self.name: Final = name
         self.directory: Final = directory
         self.domain: Final = options.jetstream.domain

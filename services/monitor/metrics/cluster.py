@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 
-from services.monitor.metrics.exposition import ROWS_MAX, counter, gauge
+from services.monitor.metrics.exposition import Row, counter, gauge
+from services.monitor.metrics.object_limit import ObjectLimit
 from services.shared.system.reports import (
     AccountBackup,
     Disk,
@@ -17,8 +19,11 @@ from services.shared.system.reports import (
     RouterReport,
 )
 
+LAG_ENTRIES_MAX: Final = 1000
+"""The threshold of the alert `NatsfleetReplicaLagging`."""
 
-def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
+
+def collect_router_metrics(report: RouterReport, limit: ObjectLimit, now_s: float) -> Iterator[Metric]:
     """Yield the metrics derived from a `NODEZ` report."""
     for name, help_text, value in (
         ("routes_unreachable", "Configured routes without a connection.", len(report.unreachable_routes)),
@@ -33,12 +38,13 @@ def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
         report.login_failures.total,
     )
     yield from _collect_long_steps(report.long_steps)
-    soonest = sorted(report.expiries, key=lambda expiry: expiry.time_s)[:ROWS_MAX]
+    expiries = sorted(report.expiries, key=lambda expiry: expiry.time_s)
+    soonest = limit.select(expiries, lambda expiry: expiry.warning_s < now_s).kept
     rows = [({"kind": expiry.kind, "name": expiry.name}, expiry.time_s) for expiry in soonest]
     yield gauge("natsfleet_expiry_time_seconds", "Unix time at which a certificate or JWT expires.", rows)
     rows = [(labels, expiry.warning_s) for (labels, _), expiry in zip(rows, soonest, strict=True)]
     yield gauge("natsfleet_expiry_warning_time_seconds", "Unix time at which a renewal is overdue.", rows)
-    expected = [({"remote": name}, 1) for name in report.expected_leafnodes[:ROWS_MAX]]
+    expected = [({"remote": name}, 1) for name in report.expected_leafnodes]
     yield gauge("natsfleet_leafnode_expected", "An edge site that should be connected; always 1.", expected)
 
 
@@ -50,7 +56,7 @@ def _collect_long_steps(totals: list[LongSteps]) -> Iterator[Metric]:
     yield counter("natsfleet_long_step_seconds_total", "Time spent in long steps.", durations)
 
 
-def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
+def collect_replication_metrics(report: JetStreamReport, limit: ObjectLimit) -> Iterator[Metric]:
     """Yield the metrics derived from a `GROUPZ` report."""
     yield from _collect_disk(report.disk)
     encryption = report.encryption
@@ -76,7 +82,7 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
     stale = [({"reason": "no-leader"}, report.reads.no_leader), ({"reason": "mirror"}, report.reads.mirror)]
     yield counter("natsfleet_jetstream_stale_reads_total", "Possibly stale direct gets.", stale)
     yield counter("natsfleet_jetstream_refused_reads_total", "Refused direct gets.", report.reads.refused)
-    yield from _collect_raft_connections(report.raft_connections)
+    yield from _collect_raft_connections(limit.select(report.raft_connections).kept)
     yield from _collect_backups(report.backups)
     for meta in report.groups[:1]:
         nodes = [({"node": name}, name in report.reachable) for name in meta.peers]
@@ -84,11 +90,11 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
         yield gauge(
             "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", _has_quorum(meta, report)
         )
-    yield from _collect_streams(report)
+    yield from _collect_streams(report, limit)
 
 
 def _collect_raft_connections(connections: list[RaftConnection]) -> Iterator[Metric]:
-    rows = [({"remote": each.remote, "cid": str(each.cid)}, each) for each in connections[:ROWS_MAX]]
+    rows = [({"remote": each.remote, "cid": str(each.cid)}, each) for each in connections]
     received = [(labels, each.received_bytes) for labels, each in rows]
     yield counter("natsfleet_raft_connection_received_bytes_total", "Bytes received from a JetStream peer.", received)
     sent = [(labels, each.sent_bytes) for labels, each in rows]
@@ -114,28 +120,26 @@ def _has_quorum(group: Group, report: JetStreamReport) -> bool:
     )
 
 
-def _collect_streams(report: JetStreamReport) -> Iterator[Metric]:
+def _collect_streams(report: JetStreamReport, limit: ObjectLimit) -> Iterator[Metric]:
     def labels(group: Group) -> dict[str, str]:
         return {"account": group.account, "stream": group.stream}
 
-    # Sort unhealthy streams first, so that the row limit does not drop them.
     streams = report.groups[1:]
-    quorum = sorted(((labels(group), _has_quorum(group, report)) for group in streams), key=lambda row: row[1])
-    yield gauge("natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum[:ROWS_MAX])
-    blocked = sorted(((labels(group), bool(group.move_obstacle)) for group in streams), key=lambda row: -row[1])
-    yield gauge("natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked[:ROWS_MAX])
-    missing, lags = [], []
+    quorum = limit.select(((labels(group), _has_quorum(group, report)) for group in streams), lambda row: not row[1])
+    yield gauge("natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum.kept)
+    blocked = limit.select(((labels(group), bool(group.move_obstacle)) for group in streams), lambda row: row[1])
+    yield gauge("natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked.kept)
+    missing, lags = list[Row](), list[Row]()
     for group in streams:
         if group.replica is not None and group.replica.leader == report.name:
             followers = {follower.name: follower for follower in group.replica.followers}
             current = 1 + sum(follower.is_current for follower in followers.values())
             missing.append((labels(group), max(group.configured_replicas - current, 0)))
             lags += [(labels(group) | {"replica": name}, follower.lag) for name, follower in followers.items()]
-    for name, help_text, rows in (
-        ("replicas_missing", "Configured replicas that are not current.", missing),
-        ("replica_lag_entries", "Follower lag in Raft entries.", lags),
-    ):
-        yield gauge(f"natsfleet_stream_{name}", help_text, sorted(rows, key=lambda row: -row[1])[:ROWS_MAX])
+    missing = limit.select(missing, lambda row: row[1] > 0).kept
+    yield gauge("natsfleet_stream_replicas_missing", "Configured replicas that are not current.", missing)
+    lags = limit.select(sorted(lags, key=lambda row: -row[1]), lambda row: row[1] > LAG_ENTRIES_MAX).kept
+    yield gauge("natsfleet_stream_replica_lag_entries", "Follower lag in Raft entries.", lags)
 
 
 def _collect_disk(disk: Disk) -> Iterator[Metric]:

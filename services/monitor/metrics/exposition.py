@@ -13,9 +13,6 @@ from prometheus_client.registry import Collector
 Row = tuple[Mapping[str, str], float]
 """One sample: its labels and value."""
 
-ROWS_MAX: Final = 256
-"""Cardinality limit: the maximum number of accounts, streams, consumers or connections of each kind to report."""
-
 _write_openmetrics: Final[Callable[[Collector], bytes]] = openmetrics.generate_latest
 
 

@@ -1,11 +1,12 @@
 """Convert monitoring responses to the `natsfleet_*` metrics.
 
 Connection counters are reported per connection. A sum would decrease when a connection closes, which Prometheus would
-treat as a counter reset. The number of series of each kind is limited, and omitted ones are counted.
+treat as a counter reset. The number of objects with series is limited, and omitted ones are counted.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
@@ -14,11 +15,13 @@ import msgspec
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.cluster import collect_replication_metrics, collect_router_metrics
-from services.monitor.metrics.exposition import ROWS_MAX, Row, counter, gauge
+from services.monitor.metrics.exposition import Row, counter, gauge
+from services.monitor.metrics.object_limit import CountedKind, ObjectLimit
 from services.monitor.metrics.problems import collect_problem_metrics
 from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s
-from services.monitor.metrics.streams import collect_stream_metrics, count_omitted
-from services.monitor.problems.harm_checks import NodeReports
+from services.monitor.metrics.streams import collect_stream_metrics
+from services.monitor.problems.harm_checks import NodeReports, check_nodes
+from services.shared.config.options.node import METRICS_OBJECTS_MAX
 from services.shared.process.node_usage import RoleUsage
 from services.shared.system.reports import JetStreamReport, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
@@ -50,26 +53,31 @@ def collect_metrics(
 
     `internal_errors` has the counts, by role, that the router does not report.
     """
-    metrics = [family for collector in COLLECTORS for family in collector(views)]
-    router = jetstream = None
-    if views.get("nodez"):
-        router = msgspec.convert(views["nodez"], RouterReport)
-        metrics += collect_router_metrics(router)
+    router = msgspec.convert(views["nodez"], RouterReport) if views.get("nodez") else None
+    jetstream = msgspec.convert(views["groupz"], JetStreamReport) if views.get("groupz") else None
+    node, now_s = NodeReports(views["varz"]["server_name"], router, jetstream), time.time()
+    problems = list(check_nodes([node], now_s))
+    limit = ObjectLimit((router and router.metrics_objects_max) or METRICS_OBJECTS_MAX, problems)
+    metrics = [family for collect in _NODE_COLLECTORS for family in collect(views)]
+    metrics += [family for collect in _OBJECT_COLLECTORS for family in collect(views, limit)]
+    if router:
+        metrics += collect_router_metrics(router, limit, now_s)
         internal_errors = {**router.internal_errors, **internal_errors}
-    if views.get("groupz"):
-        jetstream = msgspec.convert(views["groupz"], JetStreamReport)
-        metrics += collect_replication_metrics(jetstream)
+    if jetstream:
+        metrics += collect_replication_metrics(jetstream, limit)
     durables = [
         sample.labels for family in metrics if family.name == "natsfleet_consumer_paused" for sample in family.samples
     ]
-    node = NodeReports(views["varz"]["server_name"], router, jetstream)
-    metrics += collect_problem_metrics(node, durables=durables)
+    metrics += collect_problem_metrics(node, problems, limit, durables=durables)
     usages: list[RoleUsage | Process] = [*node.processes, *processes]
     metrics += _collect_processes(list({usage.role: usage for usage in usages}.values()))
     help_text = "Unexpected exceptions that ended a connection, a request or the handling of a record."
     errors: list[Row] = [({"role": role.removesuffix("_node")}, count) for role, count in internal_errors.items()]
     metrics.append(counter("natsfleet_internal_errors_total", help_text, errors))
-    metrics.append(_collect_omitted(views))
+    omitted: list[Row] = [({"kind": kind}, count) for kind, count in limit.left_out.items()]
+    metrics.append(
+        gauge("natsfleet_metrics_left_out", "Objects without series, because of metrics_objects_max.", omitted)
+    )
     # Where `account` is not a display name, it is already the account's ID.
     for sample in (sample for family in metrics for sample in family.samples if "account" in sample.labels):
         sample.labels.setdefault("account_id", sample.labels["account"])
@@ -157,11 +165,9 @@ def _collect_mqtt(views: Views) -> Iterator[Metric]:
         yield counter(f"natsfleet_mqtt_{name}_total", help_text, mqtt[name])
 
 
-def _collect_accounts(views: Views) -> Iterator[Metric]:
-    rows = [
-        ({"account": row["name"], "account_id": row["acc"]}, row)
-        for row in views["accstatz"]["account_statz"][:ROWS_MAX]
-    ]
+def _collect_accounts(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
+    labelled = [({"account": row["name"], "account_id": row["acc"]}, row) for row in views["accstatz"]["account_statz"]]
+    rows = limit.select(labelled, lambda row: limit.has_problem(row[0]), kind="account").kept
     for name, help_text, key in (
         ("connections", "Current client connections in an account.", "conns"),
         ("leafnode_connections", "Current leafnode connections in an account.", "leafnodes"),
@@ -179,16 +185,16 @@ def _collect_accounts(views: Views) -> Iterator[Metric]:
     yield counter("natsfleet_account_rate_limit_wait_seconds_total", help_text, waits)
 
 
-def _collect_routes(views: Views) -> Iterator[Metric]:
-    rows = _oldest(views["routez"]["routes"], "rid")
+def _collect_routes(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
+    rows = _oldest(views["routez"]["routes"], "rid", limit, "route")
     labelled = [
         ({"remote": row["remote_name"], "account": row.get("account", ""), "cid": str(row["rid"])}, row) for row in rows
     ]
     yield from _collect_connections("route", "a route", labelled, pending_key="pending_size")
 
 
-def _collect_gateways(views: Views) -> Iterator[Metric]:
-    rows = _oldest(_gateway_rows(views["gatewayz"]), "cid")
+def _collect_gateways(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
+    rows = _oldest(_gateway_rows(views["gatewayz"]), "cid", limit, "gateway")
     labelled = [({"remote": row["remote"], "direction": row["direction"], "cid": str(row["cid"])}, row) for row in rows]
     yield from _collect_connections("gateway", "a gateway connection", labelled, pending_key="pending_bytes")
 
@@ -206,11 +212,11 @@ def _gateway_rows(gatewayz: View) -> list[dict[str, Any]]:
     ]
 
 
-def _collect_leafnodes(views: Views) -> Iterator[Metric]:
-    rows = _oldest(views["leafz"]["leafs"], "id")
+def _collect_leafnodes(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
+    rows = _oldest(views["leafz"]["leafs"], "id", limit, "leafnode")
     labelled = [({"remote": row["name"], "account": row["account"], "cid": str(row["id"])}, row) for row in rows]
     yield from _collect_connections("leafnode", "a leafnode connection", labelled, pending_key="")
-    # Not limited to ROWS_MAX: a leafnode without a row would count as missing.
+    # Not limited, because a leafnode without a row would count as missing.
     inbound = {(row["name"], row["account"]) for row in views["leafz"]["leafs"] if not row.get("is_spoke")}
     connected = [({"remote": name, "account": account}, 1) for name, account in sorted(inbound)]
     yield gauge("natsfleet_leafnode_connected", "1 for each leafnode connected to this hub.", connected)
@@ -238,9 +244,9 @@ def _collect_connections(
     )
 
 
-def _oldest(rows: Iterable[dict[str, Any]], id_key: str) -> list[dict[str, Any]]:
-    """Return the oldest `ROWS_MAX` rows, so that the selection is stable between scrapes."""
-    return sorted(rows, key=itemgetter(id_key))[:ROWS_MAX]
+def _oldest(rows: Iterable[View], id_key: str, limit: ObjectLimit, kind: CountedKind) -> list[View]:
+    """Return the oldest rows, so that the selection is stable between scrapes."""
+    return limit.select(sorted(rows, key=itemgetter(id_key)), kind=kind).kept
 
 
 def _collect_processes(processes: Sequence[RoleUsage | Process]) -> Iterator[Metric]:
@@ -256,28 +262,11 @@ def _collect_processes(processes: Sequence[RoleUsage | Process]) -> Iterator[Met
         yield gauge(f"natsfleet_process_{name}", help_text, rows(value))
 
 
-def _collect_omitted(views: Views) -> Metric:
-    rows = {
-        "account": views["accstatz"]["account_statz"],
-        "route": views["routez"]["routes"],
-        "gateway": _gateway_rows(views["gatewayz"]),
-        "leafnode": views["leafz"]["leafs"],
-    }
-    help_text = f"Objects omitted from the metrics because of the limit of {ROWS_MAX} per kind."
-    counts = {kind: max(0, len(entries) - ROWS_MAX) for kind, entries in rows.items()} | count_omitted(views)
-    samples = [({"kind": kind}, count) for kind, count in counts.items()]
-    return gauge("natsfleet_metrics_left_out", help_text, samples)
-
-
-COLLECTORS: Final = (
-    _collect_server,
-    _collect_clients,
-    _collect_engine,
-    _collect_mqtt,
+_NODE_COLLECTORS: Final = (_collect_server, _collect_clients, _collect_engine, _collect_mqtt)
+_OBJECT_COLLECTORS: Final = (
     _collect_accounts,
     _collect_routes,
     _collect_gateways,
     _collect_leafnodes,
     collect_stream_metrics,
 )
-"""The metric collectors, in output order."""

@@ -13,8 +13,10 @@ from typing import Any, Final
 import msgspec
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import ROWS_MAX, counter, gauge
+from services.monitor.metrics.exposition import counter, gauge
+from services.monitor.metrics.object_limit import ObjectLimit
 from services.monitor.system.views import Origins
+from services.shared.system.jetstream_status import Source
 
 View = Mapping[str, Any]
 LabelledView = tuple[dict[str, str], View]
@@ -41,7 +43,7 @@ _CONSUMER_METRICS: Final = (
 )
 
 
-def collect_stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
+def collect_stream_metrics(views: Mapping[str, View], limit: ObjectLimit) -> Iterator[Metric]:
     """Yield all JetStream metrics, or none if JetStream is disabled or not responding."""
     jsz = views["jsz"]
     if not jsz or jsz.get("disabled"):
@@ -70,17 +72,36 @@ def collect_stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
         ("lost_messages", "Messages that were declared lost because no replica could read them."),
     ):
         yield counter(f"natsfleet_jetstream_{key}_total", help_text, incidents.get(key, 0))
-    yield from _collect_accounts(jsz.get("account_details", ()))
+    yield from _collect_accounts(jsz.get("account_details", ()), limit)
     streams = list_leader_streams(views)
-    yield from _collect_streams(streams[:ROWS_MAX])
-    yield from _collect_consumers(streams)
+    kept, left_out = limit.select(streams, lambda row: limit.has_problem(row[0]) or _is_failing(row[1]), kind="stream")
+    yield from _collect_streams(kept)
+    yield from _sum_streams([stream for _, stream in left_out])
+    yield from _collect_consumers(kept, left_out, limit)
 
 
-def count_omitted(views: Mapping[str, View]) -> dict[str, int]:
-    """Return the number of streams and of consumers dropped by the cardinality limit."""
-    streams = list_leader_streams(views)
-    durables = sum(len(_list_durables(stream)) for _, stream in streams)
-    return {"stream": max(0, len(streams) - ROWS_MAX), "consumer": max(0, durables - ROWS_MAX)}
+def _list_origins(stream: View) -> list[Source]:
+    return msgspec.convert(stream, Origins).list_origins()
+
+
+def _is_failing(stream: View) -> bool:
+    has_stuck_letters = any("error" in item for item in stream.get("dead_letters", ()))
+    return has_stuck_letters or any(source.problem for source in _list_origins(stream))
+
+
+def _sum_streams(streams: Sequence[View]) -> Iterator[Metric]:
+    totals = {
+        "messages": sum(stream["state"].get("messages", 0) for stream in streams),
+        "bytes": sum(stream["state"].get("bytes", 0) for stream in streams),
+        "lag_messages": sum(source.lag for stream in streams for source in _list_origins(stream)),
+        "dead_letters_pending": sum(item["pending"] for stream in streams for item in stream.get("dead_letters", ())),
+    }
+    for name, total in totals.items():
+        yield _left_out_gauge(f"stream_{name}", total)
+
+
+def _left_out_gauge(name: str, total: int) -> Metric:
+    return gauge(f"natsfleet_left_out_{name}", f"Sum of natsfleet_{name} over the objects without series.", total)
 
 
 def list_leader_streams(views: Mapping[str, View]) -> list[LabelledView]:
@@ -95,8 +116,9 @@ def list_leader_streams(views: Mapping[str, View]) -> list[LabelledView]:
     return sorted(streams, key=lambda row: str(row[1]["created"]))
 
 
-def _collect_accounts(accounts: Sequence[View]) -> Iterator[Metric]:
-    rows = [({"account": account["name"]}, account) for account in accounts[:ROWS_MAX]]
+def _collect_accounts(accounts: Sequence[View], limit: ObjectLimit) -> Iterator[Metric]:
+    labelled = [({"account": account["name"]}, account) for account in accounts]
+    rows = limit.select(labelled, lambda row: limit.has_problem(row[0])).kept
     for name, help_text in (
         ("memory", "Memory used by an account's streams."),
         ("storage", "Disk space used by an account's streams."),
@@ -104,7 +126,7 @@ def _collect_accounts(accounts: Sequence[View]) -> Iterator[Metric]:
         used = [(labels, account[name]) for labels, account in rows]
         yield gauge(f"natsfleet_account_{name}_bytes", help_text, used)
         limits = [(labels, account[f"reserved_{name}"]) for labels, account in rows]
-        limited = [(labels, limit) for labels, limit in limits if limit < UNLIMITED]
+        limited = [(labels, most) for labels, most in limits if most < UNLIMITED]
         yield gauge(f"natsfleet_account_{name}_max_bytes", "Limit for an account's streams, if one is set.", limited)
 
 
@@ -120,7 +142,7 @@ def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
     sources = [
         ({**labels, "origin": source.name, **({"api": source.external.api} if source.external.api else {})}, source)
         for labels, stream in streams
-        for source in msgspec.convert(stream, Origins).list_origins()
+        for source in _list_origins(stream)
     ]
     connected = [(labels, not source.problem) for labels, source in sources]
     yield gauge("natsfleet_stream_source_up", "1 if a mirror or source is connected to its origin.", connected)
@@ -128,21 +150,22 @@ def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
     yield gauge("natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)
 
 
-def _collect_consumers(streams: Sequence[LabelledView]) -> Iterator[Metric]:
-    durables = [
+def _collect_consumers(
+    streams: Sequence[LabelledView], left_out_streams: Sequence[LabelledView], limit: ObjectLimit
+) -> Iterator[Metric]:
+    all_durables = [
         ({**labels, "consumer": consumer["name"]}, consumer)
-        for labels, stream in streams
+        for labels, stream in (*streams, *left_out_streams)
         for consumer in _list_durables(stream)
     ]
-    durables = sorted(durables, key=lambda row: str(row[1]["created"]))[:ROWS_MAX]
-    ephemerals = [
-        ({**labels, "consumer": EPHEMERAL_LABEL}, sums)
-        for labels, stream in streams[:ROWS_MAX]
-        if (sums := _sum_ephemerals(stream)) is not None
-    ]
+    all_durables.sort(key=lambda row: str(row[1]["created"]))
+    durables, left_out = limit.select(all_durables, lambda row: limit.has_problem(row[0]), kind="consumer")
+    ephemerals = _label_ephemerals(streams)
+    left_out += _label_ephemerals(left_out_streams)
     for name, help_text, key in _CONSUMER_METRICS:
         rows = [(labels, consumer[key]) for labels, consumer in durables + ephemerals]
         yield gauge(f"natsfleet_consumer_{name}", help_text, rows)
+        yield _left_out_gauge(f"consumer_{name}", sum(consumer[key] for _, consumer in left_out))
     floors = [(labels, consumer["ack_floor"]["stream_seq"]) for labels, consumer in durables]
     yield gauge("natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors)
     paused = [(labels, consumer.get("paused", False)) for labels, consumer in durables]
@@ -153,6 +176,14 @@ def _collect_consumers(streams: Sequence[LabelledView]) -> Iterator[Metric]:
 
 def _list_durables(stream: View) -> list[View]:
     return [consumer for consumer in stream.get("consumer_detail", ()) if consumer["config"].get("durable_name")]
+
+
+def _label_ephemerals(streams: Sequence[LabelledView]) -> list[LabelledView]:
+    return [
+        ({**labels, "consumer": EPHEMERAL_LABEL}, sums)
+        for labels, stream in streams
+        if (sums := _sum_ephemerals(stream)) is not None
+    ]
 
 
 def _sum_ephemerals(stream: View) -> View | None:

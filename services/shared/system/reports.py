@@ -12,6 +12,8 @@ import msgspec
 from services.shared.system.jetstream_status import CatchUp
 
 EXPIRY_WARNING_S: Final = 14 * 86_400
+FINDINGS_MAX: Final = 2000
+"""The limit on each list in a report that `natsfleet_problem` is derived from."""
 
 
 class Process(msgspec.Struct, frozen=True):
@@ -143,6 +145,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     near_limits: list[LimitUse] = []
     missing_gateways: list[str] = []
     expected_leafnodes: list[str] = []
+    metrics_objects_max: int = 0
+    """Earlier releases send 0."""
     is_lame_duck: bool = False
     stopped_servers: dict[str, float] = {}
     """The servers that have announced their shutdown, with the seconds since each was last heard."""

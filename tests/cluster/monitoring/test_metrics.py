@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import httpx
@@ -9,6 +10,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from tests.kit.clusters import cluster_config, connected_client
 from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
 from tests.kit.monitoring import get
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -90,3 +92,21 @@ async def test_invalid_queries_are_rejected() -> None:
             assert (await get(server, f"/metrics?{query}")).status == status
         assert (await get(server, "/metrics?server=nobody")).status == 404
         assert "nats_varz_connections{" in (await get(server, "/metrics?names=exporter&prefix=nats")).text
+
+
+async def test_stream_in_trouble_has_series_beyond_the_limit(fleet):
+    fleet.start("n1", fleet.jetstream("n1"), monitoring=True)
+    async with jetstream_client(fleet["n1"]) as js:
+        for number in range(1, 300):
+            await js.create_stream(f"S{number}", storage="memory")
+        await js.publish("S299.a")
+        await js.create_stream("S300", sources=[{"name": "EVENTS", "external": {"api": "$JS.site300.API"}}])
+    page = (await get(fleet["n1"], "/metrics")).text
+    assert re.findall(r'^natsfleet_stream_source_up\{.*stream="(\w+)"\} 0', page, re.MULTILINE) == ["S300"]
+    assert 'natsfleet_metrics_left_out{kind="stream"} 43.0' in page and "natsfleet_left_out_stream_messages 1.0" in page
+    fleet.reload("n1", "server_name: n1\n" + fleet.jetstream("n1") + "fleet { metrics_objects_max: 300 }")
+
+    async def has_all_streams():
+        return (await get(fleet["n1"], "/metrics")).text.count("natsfleet_stream_messages{") == 300
+
+    await eventually(has_all_streams)

@@ -6,7 +6,6 @@ import resource
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -21,10 +20,8 @@ from services.shared.net.tls_files import read_file
 from services.shared.process.node_usage import boot_time_s, can_open_file, node_usage
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.harms import merge_harms
-from services.shared.system.reports import Expiry, LimitUse, Process, RouterReport
+from services.shared.system.reports import FINDINGS_MAX, Expiry, LimitUse, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
-
-LIMITS_MAX: Final = 100
 
 
 def visible_servers(sources: MonitoringSources, options: Options, *, cluster: str) -> dict[str, str]:
@@ -80,7 +77,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         certificate_error=sources.rejections().certificate_error,
         reload_error=sources.rejections().reload_error,
         harms=merge_harms([sources.harms(), *(counters.harms for counters in sources.siblings())]),
-        near_limits=[use for use in _list_limits(sources, options, processes) if use.is_near_count][:LIMITS_MAX],
+        near_limits=[use for use in _list_limits(sources, options, processes) if use.is_near_count][:FINDINGS_MAX],
         missing_gateways=[
             name
             for name in dict.fromkeys(each.name for each in gateways)
@@ -88,6 +85,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         ],
         expected_leafnodes=sorted(options.fleet.expected_leafnodes),
         duplicate_leafnodes=sources.duplicate_leafnodes(),
+        metrics_objects_max=options.fleet.metrics_objects_max,
         is_lame_duck=sources.is_lame_duck(),
         stopped_servers=sources.stopped_servers(),
         login_failures=sum_login_failures(logins),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from msgspec import Struct
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
     from services.shared.config.options.operators import AccountServerOptions
     from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
+
+METRICS_OBJECTS_MAX: Final = 256
 
 
 class FeatureFlags(Struct, frozen=True, kw_only=True):
@@ -137,6 +139,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
     expected_leafnodes: frozenset[str] = frozenset()
     """The server names of the edge sites whose absence is a problem, even if they have never connected."""
+    metrics_objects_max: int = METRICS_OBJECTS_MAX
+    """How many objects of each kind have series in `/metrics`, besides those that are in trouble."""
     otlp: OtlpOptions | None = None
     console: ConsoleOptions = ConsoleOptions()
     log_format: str = "text"

@@ -113,6 +113,12 @@ def _positive_duration(entry: Entry) -> int:
     return duration_ns
 
 
+def _positive_count(entry: Entry) -> int:
+    if (count := integer(entry)) <= 0:
+        raise entry.error(f"{entry.key} must be at least 1, got {count}")
+    return count
+
+
 def _routers(entry: Entry) -> int:
     count = integer(entry)
     if not 1 <= count <= ROUTERS_MAX:
@@ -246,6 +252,7 @@ _RULES: Final = table(
     ("monitor_hub", "monitor_hub", boolean),
     ("restrict_reads", "restrict_reads", _names),
     ("expected_leafnodes", "expected_leafnodes", partial(_names, of="a server")),
+    ("metrics_objects_max", "metrics_objects_max", _positive_count),
     ("otlp", "otlp", _otlp),
     ("backup_grant", "backup_grant", _backup_grant),
     ("backup_interval", "backup_interval_ns", _positive_duration),

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families as read_plai
 
 from services.monitor.metrics import exposition, native
 from services.monitor.metrics.exporter import ExporterMetrics
-from services.monitor.metrics.exposition import ROWS_MAX
+from services.shared.config.options.node import METRICS_OBJECTS_MAX
 from services.shared.process.node_usage import RoleUsage
 from tests.kit.recorded_pages import load_recorded_page
 
@@ -109,13 +109,51 @@ def test_certificate_expiry_per_listener() -> None:
 def test_accounts_over_limit_are_counted_as_omitted() -> None:
     accstatz = load_recorded_page("accstatz-single-unused")
     accstatz["account_statz"] = [
-        {**accstatz["account_statz"][0], "name": f"A{number}", "acc": f"K{number}"} for number in range(ROWS_MAX + 7)
+        {**accstatz["account_statz"][0], "name": f"A{number}", "acc": f"K{number}"}
+        for number in range(METRICS_OBJECTS_MAX + 7)
     ]
     samples = scrape(accstatz=accstatz)
     reported = [labels for name, labels in samples if name == "natsfleet_account_connections"]
-    assert reported == [(("account", f"A{number}"), ("account_id", f"K{number}")) for number in range(ROWS_MAX)]
+    assert reported == [
+        (("account", f"A{number}"), ("account_id", f"K{number}")) for number in range(METRICS_OBJECTS_MAX)
+    ]
     assert get_sample(samples, "natsfleet_metrics_left_out", kind="account") == 7
     assert get_sample(samples, "natsfleet_metrics_left_out", kind="route") == 0
+
+
+def test_each_object_that_an_alert_is_about_has_its_series() -> None:
+    names = [f"x{number}" for number in range(METRICS_OBJECTS_MAX + 44)]
+    nodez = {
+        "version": "1",
+        "has_jetstream": True,
+        "processes": [],
+        "expiries": [{"kind": "account_jwt", "name": name, "time_s": 1} for name in names],
+        "unreachable_routes": [],
+        "expected_leafnodes": names,
+        "harms": [
+            {"cause": "dropped", "account": name, "total": 1, "recent": 1, "since_s": 1, "last_s": 1} for name in names
+        ],
+        "leaf_remotes": 0,
+        "leaf_remotes_connected": 0,
+    }
+    replica = {"leader": "a", "followers": [{"name": "b", "is_current": False, "lag": 5000}]}
+    group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica, "move_obstacle": "waiting"}
+    groupz = {"name": "a", "reachable": {}, "groups": [group, *(group | {"stream": name} for name in names)]}
+    accstatz = load_recorded_page("accstatz-single-unused")
+    accstatz["account_statz"] = [{**accstatz["account_statz"][0], "name": "label", "acc": name} for name in names]
+    series = [name for name, _ in scrape(nodez=nodez, groupz=groupz, accstatz=accstatz)]
+    metrics = [
+        "problem",
+        "harm_total",
+        "expiry_warning_time_seconds",
+        "leafnode_expected",
+        "account_connections",
+        "stream_quorum",
+        "stream_move_blocked",
+        "stream_replicas_missing",
+        "stream_replica_lag_entries",
+    ]
+    assert {name: series.count(f"natsfleet_{name}") for name in metrics} == dict.fromkeys(metrics, len(names))
 
 
 def test_every_metric_is_documented() -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
-from services.monitor.metrics.exposition import ROWS_MAX
-from services.monitor.metrics.streams import collect_stream_metrics, count_omitted
+from services.monitor.metrics.object_limit import ObjectLimit
+from services.monitor.metrics.streams import collect_stream_metrics
+from services.monitor.problems.kinds import build_problem
+from services.shared.system.reports import StreamName
 from tests.kit.recorded_pages import load_recorded_page
 
 Values = dict[tuple[str, tuple[str, ...]], float]
@@ -21,9 +23,9 @@ def first_stream(jsz: Any) -> Any:
     return jsz["account_details"][0]["stream_detail"][0]
 
 
-def collect_samples(jsz: Any) -> Values:
+def collect_samples(jsz: Any, limit: ObjectLimit | None = None) -> Values:
     """Return the sample values, keyed by metric name and label values."""
-    families = collect_stream_metrics({"varz": VARZ, "jsz": jsz})
+    families = collect_stream_metrics({"varz": VARZ, "jsz": jsz}, limit or ObjectLimit(256))
     return {
         (sample.name, tuple(sample.labels.values())): sample.value for family in families for sample in family.samples
     }
@@ -76,16 +78,42 @@ def test_mirror_and_source_lag() -> None:
     assert [samples["natsfleet_stream_lag_messages", ("$G", "ORDERS", name)] for name in ("A", "B")] == [7, 8]
 
 
-def test_streams_and_consumers_over_limit_are_omitted() -> None:
-    jsz = load_jsz()
-    durables = [consumer(f"c{index}", config={"durable_name": f"c{index}"}) for index in range(ROWS_MAX + 3)]
+def many_streams() -> Any:
+    """Return six streams, each with five messages and a durable consumer that has three of them pending."""
+    jsz, durable = load_jsz(), consumer("c", config={"durable_name": "c"})
     jsz["account_details"][0]["stream_detail"] = [
-        {**first_stream(jsz), "name": f"s{index}", "consumer_detail": durables if index == 0 else []}
-        for index in range(ROWS_MAX + 2)
+        {**first_stream(jsz), "name": f"s{index}", "consumer_detail": [durable]} for index in range(6)
     ]
-    names = [name for name, _ in collect_samples(jsz)]
-    assert names.count("natsfleet_stream_messages") == names.count("natsfleet_consumer_pending_messages") == ROWS_MAX
-    assert count_omitted({"varz": VARZ, "jsz": jsz}) == {"stream": 2, "consumer": 3}
+    return jsz
+
+
+def list_streams(samples: Values, metric: str) -> list[str]:
+    return [labels[1] for name, labels in samples if name == metric]
+
+
+def test_streams_and_consumers_over_limit_are_summed() -> None:
+    jsz, limit = many_streams(), ObjectLimit(2)
+    last = jsz["account_details"][0]["stream_detail"][5]
+    last |= {"consumer_detail": [consumer("x", num_pending=100)], "sources": [{"name": "A", "lag": 7, "active": 1}]}
+    samples = collect_samples(jsz, limit)
+    assert list_streams(samples, "natsfleet_stream_messages") == ["s0", "s1"]
+    assert list_streams(samples, "natsfleet_consumer_pending_messages") == ["s0", "s1"]
+    assert (limit.left_out["stream"], limit.left_out["consumer"]) == (4, 3)
+    assert samples["natsfleet_left_out_stream_messages", ()] == 4 * 5
+    assert samples["natsfleet_left_out_stream_lag_messages", ()] == 7
+    assert samples["natsfleet_left_out_consumer_pending_messages", ()] == 3 * 3 + 100
+
+
+def test_streams_and_consumers_in_trouble_are_kept_over_limit() -> None:
+    jsz = many_streams()
+    streams = jsz["account_details"][0]["stream_detail"]
+    streams[3]["mirror"] = {"name": "A", "lag": 0, "active": -1}
+    streams[4]["dead_letters"] = [{"pending": 1, "error": "stream not found"}]
+    stalled = build_problem("ConsumerStalled", "", "", stream=StreamName("$G", "s5"), consumer="c")
+    samples = collect_samples(jsz, ObjectLimit(1, [stalled]))
+    assert list_streams(samples, "natsfleet_stream_messages") == ["s0", "s3", "s4", "s5"]
+    assert list_streams(samples, "natsfleet_consumer_pending_messages") == ["s0", "s5"]
+    assert samples["natsfleet_left_out_stream_messages", ()] == 2 * 5
 
 
 def test_no_metrics_without_jetstream() -> None:
