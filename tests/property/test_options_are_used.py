@@ -53,7 +53,6 @@ USED_DURING_LOAD = {
     "LeafnodesOptions.dial_timeout_ns": "filled into the remotes that have none of their own",
     "AuthorizationOptions.permissions": "filled into the users that have none of their own",
     "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
-    "FleetOptions.metrics_objects_max": "acts on monitoring alone: which objects have series",
     "FleetOptions.expected_leafnodes": "acts on monitoring alone: which absence is a problem",
     "AccountClaims.issued_s": "acts on monitoring alone: when the expiry becomes a problem",
     "Options.tls_from_flags": "refuses a reload",
