@@ -12,6 +12,8 @@ import msgspec
 from services.shared.system.jetstream_status import CatchUp
 
 EXPIRY_WARNING_S: Final = 14 * 86_400
+FINDINGS_MAX: Final = 2000
+"""The limit on each list in a report that `natsfleet_problem` is derived from."""
 
 
 class Process(msgspec.Struct, frozen=True):
@@ -87,6 +89,15 @@ class DepartedLeafnode(msgspec.Struct, frozen=True):
     since_s: float
 
 
+class DuplicateLeafnode(msgspec.Struct, frozen=True):
+    """A name that the running servers at `ips` share."""
+
+    name: str
+    account: str
+    ips: list[str]
+    since_s: float
+
+
 class Rates(msgspec.Struct, frozen=True):
     """How a connection's counters change per second. `pending_bytes` is positive while it falls behind."""
 
@@ -125,6 +136,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     long_steps: list[LongSteps] = []
     login_failures: LoginFailures = LoginFailures()
     departed_leafnodes: list[DepartedLeafnode] = []
+    duplicate_leafnodes: list[DuplicateLeafnode] = []
     certificate_error: str = ""
     """Why changed certificate files are not in use."""
     reload_error: str = ""
@@ -133,6 +145,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     near_limits: list[LimitUse] = []
     missing_gateways: list[str] = []
     expected_leafnodes: list[str] = []
+    metrics_objects_max: int = 0
+    """Earlier releases send 0."""
     is_lame_duck: bool = False
     stopped_servers: dict[str, float] = {}
     """The servers that have announced their shutdown, with the seconds since each was last heard."""
