@@ -545,6 +545,18 @@ tests:
             exp_annotations: {summary: "n1:8222 has rejected a reload; see the log.", runbook: "docs/runbook.md#reloadrejected"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_problem{kind="DeclarationNotApplied", instance="n1:8222", account="APP", stream="S"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetDeclarationNotApplied, eval_time: 22m}
+      - alertname: NatsfleetDeclarationNotApplied
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: APP, stream: S}
+            exp_annotations:
+              summary: "Stream APP > S is not as the configuration declares it; see the log."
+              runbook: "docs/runbook.md#declarationnotapplied"
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_problem{kind="GatewayDown", instance="n1:8222", reason="west"}', values: _x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetGatewayDown, eval_time: 19m}

@@ -356,6 +356,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has rejected a reload; see the log."
           runbook: docs/runbook.md#reloadrejected
+      - alert: NatsfleetDeclarationNotApplied
+        expr: max by (account, stream) (natsfleet_problem{kind="DeclarationNotApplied"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} is not as the configuration declares it; see the log."
+          runbook: docs/runbook.md#declarationnotapplied
       - alert: NatsfleetGatewayDown
         expr: max by (instance, reason) (natsfleet_problem{kind="GatewayDown"}) > 0
         for: 1m

@@ -29,6 +29,8 @@ def check_startup(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
     if any(role.name == ROUTER_ROLE for role in plan.roles):
         _check_router(options, plan)
     _check_http_tls(options)
+    if options.fleet.declarations:
+        _check_declarations(options)
 
 
 def check_startup_in_child(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
@@ -63,6 +65,15 @@ def _check_http_tls(options: Options) -> None:
         if options.operators.url and options.operators.url_tls is not None:
             build_client_context(options.operators.url_tls)
     except (OSError, ValueError) as error:
+        raise ValidationError(str(error)) from None
+
+
+def _check_declarations(options: Options) -> None:
+    try:
+        # Imported by name, like a role.
+        checks = import_module("services.jetstream_node.declarations.checks")
+        checks.check_declarations(options.fleet.declarations, options)
+    except ValueError as error:
         raise ValidationError(str(error)) from None
 
 

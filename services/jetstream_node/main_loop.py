@@ -59,7 +59,9 @@ from services.shared.telemetry.boundary import report_internal_error
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP
 
 if TYPE_CHECKING:
+    from services.jetstream_node.declarations.applier import DeclarationApplier
     from services.jetstream_node.transport.raft_connections import RaftConnections
+    from services.shared.system.reports import UnappliedDeclaration
 
 EVENTS_MAX: Final = 64
 """Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
@@ -69,6 +71,8 @@ PROGRESS_INTERVAL_S: Final = 0.1
 """How often a single node that is starting tells its routers which accounts it serves."""
 JOIN_TIMEOUT_S: Final = 5.0
 """How long the role waits for routes to the other nodes before it reports that it is ready."""
+DECLARATIONS_TIMEOUT_S: Final = 2.0
+"""How long a single node waits for its declared streams before it reports that it is ready."""
 LAST_OUTPUT_TIMEOUT_S: Final = 1.0
 POLL_S: Final = 0.02
 
@@ -89,7 +93,7 @@ class JetStreamService:
         self._account_warnings.check(options.accounts)
         log.on_internal_error = partial(core.publisher.broadcast, INTERNAL_ERRORS, JETSTREAM_ROLE.encode())
         self._restrict_reads(restricted_accounts(options))
-        api = build_api(core)
+        self._api = api = build_api(core)
         self._backup_access = api.backup_access
         self._configure_backups(options)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
@@ -110,7 +114,12 @@ class JetStreamService:
         )
         self._raft_connections = raft = _build_raft_connections(plan, resources, standalone=core.settings.standalone)
         info = server_info(options, plan.identity)
-        self._monitoring = build_monitoring(core, api, router, info, self._loading, raft.report if raft else list)
+        self._monitoring = build_monitoring(
+            core, api, router, info, self._loading, raft.report if raft else list, self._list_unapplied
+        )
+        self._declarations: DeclarationApplier | None = None
+        self._has_declarations = trio.Event()
+        self._configure_declarations(options)
         self._resolver: AccountRelay | None = None
         system = system_account(options)
         if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
@@ -216,6 +225,10 @@ class JetStreamService:
         with trio.move_on_after(RECOVERY_TIMEOUT_S):
             await served.wait()
         core.source_links.enable()
+        nursery.start_soon(self._apply_declarations, served, name="declarations")
+        if core.settings.standalone and self._declarations is not None:
+            with trio.move_on_after(DECLARATIONS_TIMEOUT_S):
+                await self._declarations.has_tried.wait()
         # Announcements use the system account's route, but clients need the route of their own account too.
         with trio.move_on_after(JOIN_TIMEOUT_S):
             while not all(
@@ -245,6 +258,28 @@ class JetStreamService:
         self._subscriptions.update()
         await self._node.open_streams(nursery)
         served.set()
+
+    # Declared streams.
+
+    def _configure_declarations(self, options: Options) -> None:
+        if self._declarations is None and options.fleet.declarations:
+            from services.jetstream_node.declarations.applier import (
+                DeclarationApplier,  # Lazy import: few nodes have any.
+            )
+
+            self._declarations = DeclarationApplier(self._core, self._api, self._router, self._look_up)
+            self._has_declarations.set()
+        if self._declarations is not None:
+            self._declarations.configure(options)
+
+    async def _apply_declarations(self, served: trio.Event) -> None:
+        await served.wait()
+        await self._has_declarations.wait()
+        assert self._declarations is not None
+        await self._declarations.run()
+
+    def _list_unapplied(self) -> list[UnappliedDeclaration]:
+        return self._declarations.list_unapplied() if self._declarations is not None else []
 
     # Supervisor commands.
 
@@ -289,6 +324,7 @@ class JetStreamService:
         self._configure_backups(options)
         self._node.reload(options.jetstream)
         self._subscriptions.configure(options, standalone=self._core.settings.standalone)
+        self._configure_declarations(options)
 
     def _change_accounts(self, options: Options, changed: tuple[AccountOptions, ...]) -> None:
         """Apply an update from the resolver. Streams are visited only if it can affect one."""

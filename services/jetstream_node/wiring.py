@@ -77,7 +77,7 @@ from services.jetstream_node.transport.requester import Requester
 from services.jetstream_node.transport.router_link import RouterLink
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
-from services.shared.system.reports import RaftConnection
+from services.shared.system.reports import RaftConnection, UnappliedDeclaration
 from services.shared.system.server_info import ServerInfo
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 
@@ -119,6 +119,8 @@ class Api(Struct, frozen=True, kw_only=True):
     server: ApiServer
     router: RequestRouter
     dispatcher: ApiDispatcher
+    streams: StreamHandlers
+    terms: RequestTerms
     assigner: StreamAssigner
     mover: StreamMover
     purger: AccountPurger
@@ -346,6 +348,7 @@ def build_api(core: Core) -> Api:
     )
     router = RequestRouter(store, core.leaders, core.reconciler, core.nodes, standalone=settings.standalone)
     access = BackupAccess(dispatcher, core.registry, node=settings.name)
+    terms = RequestTerms(store, core.leaders, core.transfers)
     server = ApiServer(
         dispatcher,
         core.registry,
@@ -356,13 +359,15 @@ def build_api(core: Core) -> Api:
         store=store,
         reads=core.reads,
         claims=core.claims,
-        terms=RequestTerms(store, core.leaders, core.transfers),
+        terms=terms,
         backup_access=access,
     )
     return Api(
         server=server,
         router=router,
         dispatcher=dispatcher,
+        streams=handlers.streams,
+        terms=terms,
         assigner=assigner,
         mover=mover,
         purger=purger,
@@ -378,6 +383,7 @@ def build_monitoring(
     info: ServerInfo,
     loading: AccountLoading,
     list_connections: Callable[[], list[RaftConnection]],
+    list_unapplied: Callable[[], list[UnappliedDeclaration]],
 ) -> SystemEndpoints:
     """Construct the monitoring and maintenance endpoints."""
     accounts, machine, leaders = core.registry.accounts, core.meta.machine, core.leaders
@@ -400,7 +406,15 @@ def build_monitoring(
         info,
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
         GroupReporter(
-            core.store, machine, core.nodes, leaders, health, inspector, core.info_builder.context, list_connections
+            core.store,
+            machine,
+            core.nodes,
+            leaders,
+            health,
+            inspector,
+            core.info_builder.context,
+            list_connections,
+            list_unapplied,
         ),
         StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.transfers, core.rpc),

@@ -68,6 +68,8 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """Both the node and its router use the claims of ADR-0059."""
     has_own_jetstream: bool = False
     """The node answers API requests itself, so its peers need not wait for a hub."""
+    declarations: str = ""
+    """A digest of the streams that the node's configuration declares. Empty if there are none."""
 
     @property
     def home(self) -> str:

@@ -15,6 +15,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamA
 from services.jetstream_node.monitoring.consumer_pages import for_each_consumer
 from services.jetstream_node.monitoring.findings import Inspector
 from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
+from services.jetstream_node.monitoring.survey import LISTED_MAX
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine import queries
 from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
@@ -33,6 +34,7 @@ from services.shared.system.reports import (
     ReadCounters,
     Replica,
     StreamName,
+    UnappliedDeclaration,
 )
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
@@ -59,7 +61,9 @@ class GroupReporter:
         inspector: Inspector,
         context: ClusterContext | None,
         list_connections: Callable[[], list[RaftConnection]],
+        list_unapplied: Callable[[], list[UnappliedDeclaration]],
     ) -> None:
+        self._list_unapplied = list_unapplied
         self._list_connections = list_connections
         self._context = context
         self._inspector = inspector
@@ -128,6 +132,7 @@ class GroupReporter:
             and all(node.store_format_max > self._machine.store_format for node in self._nodes.online_nodes()),
             is_split=self._health.is_split,
             findings=Findings() if self._health.defers_to_hub else findings,
+            unapplied=self._list_unapplied()[:LISTED_MAX],
             harms=self._inspector.list_harms(),
             waits=self._inspector.list_waits(),
             backups=self._inspector.list_backups(self._machine),

@@ -62,6 +62,7 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
     """Yield the problems of these nodes. Those that several of them report are merged."""
     yield from _check_harms(nodes, now_s)
     yield from _check_limits(nodes)
+    yield from _check_declarations(nodes)
     for node in nodes:
         yield from _check_router(node.name, node.router) if node.router else ()
         yield from _check_consumers(node.jetstream) if node.jetstream else ()
@@ -102,6 +103,13 @@ def _check_limits(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
         used, most = (format_bytes(each) if limit in _SIZE_LIMITS else f"{each:,}" for each in (use.used, use.max))
         title = f"{'is near' if use.used < use.max else 'has reached'} its {limit}"
         yield _build("LimitNear", about, title, f"It uses {used} of {most}.", reason=limit)
+
+
+def _check_declarations(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
+    unapplied = {each.stream: each for node in nodes if node.jetstream for each in node.jetstream.unapplied}
+    for name, each in unapplied.items():
+        about = _Object("", name.account, name.stream)
+        yield _build("DeclarationNotApplied", about, "is not as declared", f"{each.reason}.", since_s=each.since_s)
 
 
 def _check_router(name: str, router: RouterReport) -> Iterator[Problem]:

@@ -58,6 +58,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "ClockWrong": Kind("warning", "Check the node's time service, and set its clock if it is wrong."),
     "FsyncSlow": Kind("warning", "Move other load off the disk, or use a faster one."),
     "ReloadRejected": Kind("warning", "Correct the configuration and reload again. A restart may fail until then."),
+    "DeclarationNotApplied": Kind("warning", "Correct the declaration and reload, or remove the cause."),
     "GatewayDown": Kind("warning", "Check that cluster, the link to it, and the gateway's credentials."),
     "LeafnodeMissing": Kind("warning", "Check the edge site's process, link and credentials."),
     "HubUnreachable": Kind("warning", "Check the link to the hub, and this site's credentials."),

@@ -74,6 +74,8 @@ def validate_options(options: Options) -> None:
         raise ValidationError(f"expected 'no_extend' or 'will_extend' for string value, got '{hint}'")
     if options.jetstream is not None:
         _check_jetstream(options)
+    elif options.fleet.declarations:
+        raise ValidationError(f"{options.fleet.declarations[0].origin}: declared streams and buckets need JetStream")
 
 
 def _check_default_domain(options: Options, declared: AccountOptions | None, *, account: str, domain: str) -> None:

@@ -306,6 +306,14 @@ class SilentSource(msgspec.Struct, frozen=True):
     since_s: float
 
 
+class UnappliedDeclaration(msgspec.Struct, frozen=True):
+    """A stream that is not as the node's configuration declares it. `reason` also says what the operator can do."""
+
+    stream: StreamName
+    reason: str
+    since_s: float
+
+
 class Incident(msgspec.Struct, frozen=True):
     """A recent event of the `kind` "repaired", "lost" or "recovered". The names are empty for the meta group."""
 
@@ -371,6 +379,7 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     is_split: bool = False
     """The node has streams of its own, although its hub or a nats-server in its cluster runs the same domain."""
     findings: Findings = Findings()
+    unapplied: list[UnappliedDeclaration] = []
     harms: list[Harm] = []
     waits: list[ConsumerWait] = []
     """The longest first."""

@@ -113,6 +113,10 @@ def test_process_stays_within_its_budget(modules: ModulesByProcess, process: str
     assert len(libraries) <= BUDGETS[process].libraries, sorted(libraries)
 
 
+def test_node_without_declarations_loads_no_code_for_them(modules: ModulesByProcess) -> None:
+    assert not [name for names in modules.values() for name in names if ".declarations" in name]
+
+
 def test_single_node_loads_no_code_for_server_links(modules: ModulesByProcess) -> None:
     assert not modules["nf-router"] & {
         "services.router.leafnodes.registry",

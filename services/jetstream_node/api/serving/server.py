@@ -18,7 +18,7 @@ from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, Bac
 from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher, Response, prepare_batch
 from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint, list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
-from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, StreamLocks
+from services.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes, StreamLock, StreamLocks
 from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.serving.responses import ResponseSender
 from services.jetstream_node.api.serving.routing import HostsOfflineError, RequestRouter, Route
@@ -218,6 +218,10 @@ class ApiServer:
         except Exception as error:
             self._finish(call, self._reject(call, error))
             return False
+
+    def lock_stream(self, account: Account, name: str) -> StreamLock:
+        """Queue a change that no client requested behind the requests that change the stream or its consumers."""
+        return self._locks.enqueue((account.number, name), WHOLE_STREAM)
 
     def lock_consumer(self, account: Account, stream: Stream, consumer: Consumer) -> StreamLock:
         """Queue a change that no client requested behind the requests that change the consumer."""

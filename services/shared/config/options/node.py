@@ -110,6 +110,26 @@ class OtlpOptions(Struct, frozen=True, kw_only=True):
     __repr__ = repr_without("headers")
 
 
+class DeclaredField(Struct, frozen=True):
+    """A field of the JetStream API's stream configuration, with its value in JSON."""
+
+    name: str
+    json: bytes
+    origin: str
+
+
+class StreamDeclaration(Struct, frozen=True, kw_only=True):
+    """A stream that the server creates and updates. Errors start with an `origin`, such as a file and a line."""
+
+    account: str
+    """Empty for the only account that has JetStream."""
+    name: str
+    """The name of the stream, which for a bucket starts with `KV_`."""
+    is_bucket: bool
+    fields: tuple[DeclaredField, ...]
+    origin: str
+
+
 class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
@@ -152,8 +172,14 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Streams may choose to acknowledge messages before they are synced."""
     local_reads: bool = False
     """A replica answers gets without asking the others, unless the stream chooses otherwise."""
+    streams: tuple[StreamDeclaration, ...] = ()
+    buckets: tuple[StreamDeclaration, ...] = ()
 
     __repr__ = repr_without("client_token")
+
+    @property
+    def declarations(self) -> tuple[StreamDeclaration, ...]:
+        return self.streams + self.buckets
 
 
 class Options(Struct, frozen=True, kw_only=True):

@@ -18,6 +18,7 @@ from services.shared.config.options.node import (
     LinkAddress,
     OtlpOptions,
     RoleLinkOptions,
+    StreamDeclaration,
 )
 from services.shared.config.options.operators import AccountServerOptions
 from services.shared.config.options.tls import TlsOptions
@@ -77,6 +78,12 @@ _ACCOUNT_SERVER_RULES: Final = table(
 
 def parse_fleet(entry: Entry) -> FleetOptions:
     return read_record(entry, FleetOptions(), _RULES, expected="Expected fleet to be a map")
+
+
+def _declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration, ...]:
+    from services.shared.config.schema.declarations import parse_declarations  # Lazy import: few nodes have any.
+
+    return parse_declarations(entry, are_buckets=are_buckets)
 
 
 def _client_token(entry: Entry) -> str:
@@ -253,4 +260,6 @@ _RULES: Final = table(
     ("log_format", "log_format", _log_format),
     ("role_link", "role_link", _role_link),
     ("account_server", "account_server", parse_account_server),
+    ("streams", "streams", partial(_declarations, are_buckets=False)),
+    ("buckets", "buckets", partial(_declarations, are_buckets=True)),
 )

@@ -93,29 +93,29 @@ def _switch(entry: Entry) -> bool | None:
 
 
 def _memory_size(entry: Entry) -> int:
-    return _size(entry, "max_mem_store")
+    return parse_size(entry, "max_mem_store")
 
 
 def _file_size(entry: Entry) -> int:
-    return _size(entry, "max_file_store")
+    return parse_size(entry, "max_file_store")
 
 
 def _catchup_size(entry: Entry) -> int:
-    size = _size(entry, "max_outstanding_catchup")
+    size = parse_size(entry, "max_outstanding_catchup")
     if size < 0:
         raise entry.error("jetstream max catchup cannot be negative")
     return min(size, (1 << 63) - 1)
 
 
 def _buffered_size(entry: Entry) -> int:
-    return max(0, _size(entry, "max_buffered_size"))
+    return max(0, parse_size(entry, "max_buffered_size"))
 
 
 def _buffered_messages(entry: Entry) -> int:
     return max(0, _account_size(entry))
 
 
-def _size(entry: Entry, name: str) -> int:
+def parse_size(entry: Entry, name: str) -> int:
     """Parse a byte size: an integer, or a string with a binary K, M, G or T suffix."""
     data = entry.value.data
     if isinstance(data, int) and not isinstance(data, bool):
@@ -145,7 +145,7 @@ def _request_queue_limit(entry: Entry) -> int:
 
 def _meta_compact(entry: Entry) -> int:
     data = entry.value.data
-    size = _size(entry, "meta_compact_size") if entry.key.lower() == "meta_compact_size" else data
+    size = parse_size(entry, "meta_compact_size") if entry.key.lower() == "meta_compact_size" else data
     if type(size) is not int or size < 0:
         raise entry.error(f"Expected an absolute size for {quote(entry.key)}, got {format_value(data)}")
     return size

@@ -27,6 +27,8 @@ CUMULATIVE_BLOCKS: Final = (
     ("mqtt",),
 )
 _UNKNOWN_FLEET_KEYS: Final = "fleet"
+_MAPS_OF_NAMES: Final = ("streams", "buckets", "metadata")
+"""The blocks in `fleet` whose keys are no options, so that their letter case matters."""
 
 
 class MergedConfig(NamedTuple):
@@ -128,15 +130,16 @@ def _merge_deeply(definitions: list[_Definition]) -> _Definition:
     result = _last_of(values)
     if isinstance(result.data, dict):
         result.replaced = [value for value in values if not isinstance(value.data, dict)]
-        groups = _group_by_key(entry for value in values for entry in _definitions(value))
+        entries = (entry for value in values for entry in _definitions(value))
+        groups = _group_by_key(entries, keeps_case=definitions[-1].key.lower() in _MAPS_OF_NAMES)
         result.data = dict(map(_merge_deeply, groups))
     return _Definition(definitions[-1].key, result)
 
 
-def _group_by_key(definitions: Iterable[_Definition]) -> Iterable[list[_Definition]]:
+def _group_by_key(definitions: Iterable[_Definition], *, keeps_case: bool) -> Iterable[list[_Definition]]:
     groups: dict[str, list[_Definition]] = {}
     for definition in definitions:
-        groups.setdefault(definition.key.lower(), []).append(definition)
+        groups.setdefault(definition.key if keeps_case else definition.key.lower(), []).append(definition)
     return groups.values()
 
 

@@ -1,0 +1,189 @@
+"""Creates and updates the declared streams through the handlers of the JetStream API. Only the meta leader does so."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import trio
+from msgspec import Struct
+
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.declarations.changes import DeclarationError, find_obstacle, plan_update
+from services.jetstream_node.declarations.checks import DeclaredStream, check_declarations, digest_declarations
+from services.jetstream_node.schema.config import StreamConfig
+from services.jetstream_node.schema.errors import ApiError, as_api_error
+from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.transport.router_link import RouterLink
+from services.jetstream_node.wiring import Api, Core
+from services.shared.config.options.node import Options
+from services.shared.engine.operations import META
+from services.shared.process.ticks import find_next_tick
+from services.shared.system.reports import StreamName, UnappliedDeclaration
+from services.shared.telemetry.log import About
+from services.shared.wire.go_json.encoding import encode_struct
+
+CHECK_INTERVAL_S: Final = 1.0
+RETRY_MIN_S: Final = 0.5
+RETRY_MAX_S: Final = 8.0
+LOOKUP_TIMEOUT_S: Final = 1.0
+LOOKUP_POLL_S: Final = 0.02
+
+
+class _Situation(NamedTuple):
+    """Whenever this changes, all declarations are compared with their streams again."""
+
+    reloads: int
+    obstacle: str
+    led_term: int | None
+    """The term in which this node leads the meta group, if it does."""
+
+
+class _Pending(Struct):
+    """A declaration whose stream is not known to be as declared."""
+
+    stream: DeclaredStream
+    due_at: float = 0
+    pause_s: float = RETRY_MIN_S
+
+
+class DeclarationApplier:
+    """Applies the declarations after a start, a reload and an election, and retries those that fail.
+
+    `look_up` asks the resolver for an account.
+    """
+
+    def __init__(self, core: Core, api: Api, router: RouterLink, look_up: Callable[[str], None]) -> None:
+        self._core = core
+        self._api = api
+        self._router = router
+        self._look_up = look_up
+        self._has_resolver = False
+        self._declared: list[DeclaredStream] = []
+        self._reloads = 0
+        self._reloaded = trio.Event()
+        self._unapplied: dict[StreamName, UnappliedDeclaration] = {}
+        self.has_tried: Final = trio.Event()
+        """Set once each of the first declarations has been applied or has failed."""
+
+    def configure(self, options: Options) -> None:
+        """Take the declarations of a start or a reload. They must have been checked."""
+        self._declared = check_declarations(options.fleet.declarations, options)
+        self._has_resolver = options.operators.has_dynamic_resolver
+        self._core.nodes.update_local(declarations=digest_declarations(self._declared))
+        self._core.nodes.announce()
+        self._reloads += 1
+        self._reloaded.set()
+
+    def list_unapplied(self) -> list[UnappliedDeclaration]:
+        return list(self._unapplied.values())
+
+    async def run(self) -> None:
+        """Run until cancelled. The node must have caught up with the meta log."""
+        situation, pending = None, list[_Pending]()
+        while True:
+            self._reloaded = trio.Event()
+            if (current := self._observe()) != situation:
+                situation, pending = current, [_Pending(each) for each in self._declared]
+                names = {each.name for each in self._declared}
+                self._unapplied = {name: each for name, each in self._unapplied.items() if name in names}
+                await self._load_accounts({name.account for name in names})
+            pending = [each for each in pending if not await self._settle(each, current)]
+            self.has_tried.set()
+            with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
+                await self._reloaded.wait()
+
+    async def _load_accounts(self, names: set[str]) -> None:
+        """Every node loads the accounts, because any may get a replica. One that is late is asked for with each retry."""
+        if not self._has_resolver:
+            return
+        missing = [name for name in sorted(names) if self._core.registry.find_account(name) is None]
+        for name in missing:
+            self._look_up(name)
+        with trio.move_on_after(LOOKUP_TIMEOUT_S):
+            while not all(map(self._core.registry.find_account, missing)):
+                await trio.sleep(LOOKUP_POLL_S)
+
+    def _observe(self) -> _Situation:
+        core = self._core
+        online, members = core.nodes.online_nodes(), core.meta.machine.nodes
+        # A leader that has only just started may not have heard which declarations its voters have.
+        knows_majority = not members or 2 * sum(node.node_id in members for node in online) > len(members)
+        leads = core.leaders.is_leader(META) and knows_majority
+        obstacle = core.nodes.conflict or find_obstacle(online, self._router.stance)
+        return _Situation(self._reloads, obstacle, core.leaders.term(META) if leads else None)
+
+    async def _settle(self, pending: _Pending, situation: _Situation) -> bool:
+        """Try a declaration if that is due. Return whether this node has nothing more to do for it."""
+        if trio.current_time() < pending.due_at:
+            return False
+        await trio.lowlevel.checkpoint()
+        name = pending.stream.name
+        try:
+            if not await self._apply(pending.stream, situation):
+                return False
+        except DeclarationError as error:
+            self._report(name, str(error))
+        except Exception as error:
+            failure = as_api_error(error, self._core.resources.log, "the declaration of a stream")
+            advice = "Change the declaration or remove the cause; the server keeps trying"
+            self._report(name, f"The JetStream API answers: {failure.description} ({failure.err_code}). {advice}")
+        else:
+            self._unapplied.pop(name, None)
+            return True
+        pending.due_at, pending.pause_s = trio.current_time() + pending.pause_s, min(2 * pending.pause_s, RETRY_MAX_S)
+        return False
+
+    async def _apply(self, declared: DeclaredStream, situation: _Situation) -> bool:
+        """Return False if the situation has changed meanwhile."""
+        account, name = self._find_account(declared.name.account), declared.name.stream
+        if situation.obstacle and not self._is_as_declared(declared, account):
+            raise DeclarationError(situation.obstacle)
+        if situation.obstacle or situation.led_term is None:
+            return True
+        # Under this lock, no client changes the stream between the comparison and the update.
+        async with self._api.server.lock_stream(account, name):
+            if not await self._api.router.leads_meta_group() or self._observe() != situation:
+                return False
+            with self._api.terms.confine(self._api.terms.current(META)):
+                await self._create_or_update(declared, account)
+        return True
+
+    def _find_account(self, name: str) -> Account:
+        account = self._core.registry.find_account(name)
+        if account is None and self._has_resolver:
+            self._look_up(name)
+        if account is None:
+            raise DeclarationError("The account is not known yet. Check its key, and give its JWT to the resolver")
+        if account.limits is None:
+            raise DeclarationError("The account has no JetStream. Enable it, or declare another `account`")
+        return account
+
+    def _is_as_declared(self, declared: DeclaredStream, account: Account) -> bool:
+        stream = account.find_stream(declared.name.stream)
+        try:
+            return stream is not None and not plan_update(declared, stream, account, self._core.settings.options.limits)
+        except (DeclarationError, ApiError):
+            return False
+
+    async def _create_or_update(self, declared: DeclaredStream, account: Account) -> None:
+        name, log = declared.name.stream, self._core.resources.log
+
+        def build_request(config: StreamConfig) -> Request:
+            return Request(account=account, args=(name,), body=encode_struct(config), now_ns=time.time_ns())
+
+        if (stream := account.find_stream(name)) is None:
+            await self._api.streams.create(build_request(declared.config))
+            log.info(f"JetStream has created the declared stream '{account.name} > {name}'", About(account.name, name))
+        elif update := plan_update(declared, stream, account, self._core.settings.options.limits):
+            await self._api.streams.update(build_request(update.config))
+            text = f"JetStream has updated the declared stream '{account.name} > {name}': {', '.join(update.fields)}"
+            log.info(text, About(account.name, name))
+
+    def _report(self, name: StreamName, reason: str) -> None:
+        before = self._unapplied.get(name)
+        self._unapplied[name] = UnappliedDeclaration(name, reason, before.since_s if before else time.time())
+        if before is None or before.reason != reason:
+            text = f"JetStream has not applied the declaration of stream '{name.account} > {name.stream}'. {reason}"
+            self._core.resources.log.warn(text, About(name.account, name.stream))

@@ -1,0 +1,107 @@
+"""Decides what a declaration changes in an existing stream, and whether this node may make the change now."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.jetstream_node.declarations.checks import DeclaredStream
+from services.jetstream_node.meta.announcement import Announcement
+from services.jetstream_node.meta.extension import Stance
+from services.jetstream_node.schema.config import StreamConfig
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.sources import build_key
+from services.jetstream_node.streams.staging import is_staged
+from services.jetstream_node.streams.validation import normalize_config, validate_update
+from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.times import format_go_duration
+
+_LIMITS: Final = ("max_age", "max_msgs", "max_bytes", "max_msgs_per_subject")
+_REMOVING_FEATURES: Final = ("allow_msg_ttl", "allow_rollup_hdrs")
+"""With these, the headers of messages remove messages. That includes those from a source, and TTLs already stored."""
+_NODES_NAMED_MAX: Final = 5
+
+
+class DeclarationError(Exception):
+    """A declaration is not applied. The text says why, and what the operator can do."""
+
+
+class Update(Struct, frozen=True):
+    """The body of an update request, and the declared `fields` that it changes."""
+
+    config: StreamConfig
+    fields: list[str]
+
+
+def plan_update(declared: DeclaredStream, stream: Stream, account: Account, limits: JetStreamLimits) -> Update | None:
+    """Return None if the stream is as declared. Raise DeclarationError or ApiError if it must stay as it is."""
+    old = stream.config
+    if is_staged(old) or stream.assignment.restorer:
+        raise DeclarationError("A restore or a migration is filling the stream. Wait until it has ended")
+    wanted = replace(old, **{name: getattr(declared.config, name) for name in declared.fields})
+    wanted = replace(wanted, metadata=old.metadata | wanted.metadata)
+    if wanted == old:
+        return None
+    new = normalize_config(wanted, limits=limits, account=account)
+    if not (fields := sorted(name for name in declared.fields if getattr(new, name) != getattr(old, name))):
+        return None
+    validate_update(old, new)
+    if losses := list(list_losses(old, new)):
+        raise DeclarationError(
+            f"It could remove stored messages, because it {' and '.join(losses)}. "
+            "Change the declaration, or make this change yourself, for example with `nats stream edit`"
+        )
+    return Update(wanted, fields)
+
+
+def list_losses(old: StreamConfig, new: StreamConfig) -> Iterator[str]:
+    """Yield the changes between two normalized configurations that could remove messages, whatever is stored now."""
+    for name in _LIMITS:
+        before, after = getattr(old, name), getattr(new, name)
+        if after > 0 and not 0 < before <= after:
+            yield f"lowers {name} from {_format_limit(name, before)} to {_format_limit(name, after)}"
+    if new.retention != old.retention:
+        yield f"changes retention from {old.retention} to {new.retention}"
+    if old.discard == "new" and new.discard == "old" and max(new.max_msgs, new.max_bytes) > 0:
+        yield "changes discard from new to old"
+    if old.discard_new_per_subject and not new.discard_new_per_subject and new.max_msgs_per_subject > 0:
+        yield "turns off discard_new_per_subject"
+    for name in _REMOVING_FEATURES:
+        if getattr(new, name) and not getattr(old, name):
+            yield f"turns on {name}"
+    if new.num_replicas < old.num_replicas:
+        yield f"lowers num_replicas from {old.num_replicas} to {new.num_replicas}"
+    if new.first_seq > old.first_seq:
+        yield f"raises first_seq from {old.first_seq} to {new.first_seq}"
+    # An origin with interest retention removes what it has kept for a source's consumer when that is deleted.
+    sources = {build_key(source): source for source in new.sources}
+    if dropped := [source.name for source in old.sources if sources.get(build_key(source)) != source]:
+        yield f"drops or changes the source {dropped[0]}"
+
+
+def _format_limit(name: str, limit: int) -> str:
+    if limit <= 0:
+        return "unlimited"
+    return format_go_duration(limit) if name == "max_age" else str(limit)
+
+
+def find_obstacle(online: Sequence[Announcement], stance: Stance) -> str:
+    """Return why no node may apply declarations now, or an empty string. This node is the first of the `online` ones.
+
+    If each leader applied its own file, every election during a rolling change could undo the previous leader's work.
+    """
+    if stance is Stance.WAITING:
+        return "JetStream is waiting for the hub. Connect the hub, or set `extension_hint: no_extend`"
+    if stance is Stance.DEFERRING:
+        return (
+            "Another server runs JetStream for this domain. Create the stream there, or give this site its own domain"
+        )
+    if others := sorted(node.name for node in online if node.declarations != online[0].declarations):
+        return (
+            f"The declarations of {online[0].name} differ from those of {', '.join(others[:_NODES_NAMED_MAX])}. "
+            "Give all JetStream nodes the same ones, and reload them"
+        )
+    return ""

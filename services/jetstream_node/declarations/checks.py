@@ -1,0 +1,153 @@
+"""Checks declarations with the rules of the JetStream API, as far as those do not depend on existing streams."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.jetstream_node.schema.config import StreamConfig
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams import validation
+from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
+from services.jetstream_node.streams.staging import is_staged
+from services.jetstream_node.streams.subject_index import find_first_pair
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, jetstream_limits_by_account, system_account
+from services.shared.cluster.advertised import configured_cluster
+from services.shared.config.options.node import DeclaredField, Options, StreamDeclaration
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.system.reports import StreamName
+from services.shared.wire.go_json.decoding import decode_request
+from services.shared.wire.jetstream_values import STAGED_KEY
+from services.shared.wire.json_text import encode_json
+from services.shared.wire.quote import quote
+
+DOMAIN_PLACEHOLDER: Final = b"{{domain()}}"
+"""Stands for the node's JetStream domain in any text, because a variable cannot be a part of a subject."""
+_DIGEST_CHARS: Final = 16
+
+
+class DeclaredStream(Struct, frozen=True, kw_only=True):
+    """A checked declaration. A new stream gets `config`, and an existing one only the `fields` that it names."""
+
+    name: StreamName
+    config: StreamConfig
+    fields: frozenset[str]
+
+
+def check_declarations(declarations: Iterable[StreamDeclaration], options: Options) -> list[DeclaredStream]:
+    """Return the declarations for a node with these options. Raise ValueError, with the origin, if one is invalid."""
+    accounts = [name for name, limits in jetstream_limits_by_account(options).items() if limits is not None]
+    checked, origins = list[DeclaredStream](), dict[StreamName, str]()
+    subjects = dict[str, list[_Subject]]()
+    for declaration in declarations:
+        config = _build_config(declaration, domain=options.js_domain.name)
+        with _located(declaration, declaration.origin):
+            name = StreamName(_choose_account(declaration.account, accounts, options), config.name)
+            if name in origins:
+                raise ValueError(f"it is already declared at {origins[name]}")
+            normalized = _check_config(config, options)
+        origins[name] = declaration.origin
+        subjects.setdefault(name.account, []).extend(_Subject(each, declaration) for each in normalized.subjects)
+        fields = frozenset(field.name for field in declaration.fields)
+        checked.append(DeclaredStream(name=name, config=config, fields=fields))
+    for each in subjects.values():
+        _check_no_overlap(each)
+    return checked
+
+
+def digest_declarations(streams: Iterable[DeclaredStream]) -> str:
+    """Return a text that is equal on nodes with the same declarations in any order, and empty if there are none."""
+    lines = sorted(msgspec.json.encode(each, order="deterministic") for each in streams)
+    return sha256(b"\n".join(lines)).hexdigest()[:_DIGEST_CHARS] if lines else ""
+
+
+@contextmanager
+def _located(declaration: StreamDeclaration, origin: str) -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, ApiError) as error:
+        name = declaration.name.removeprefix("KV_") if declaration.is_bucket else declaration.name
+        kind = "bucket" if declaration.is_bucket else "stream"
+        raise ValueError(f"{origin}: {kind} {quote(name)}: {error}") from None
+
+
+def _build_config(declaration: StreamDeclaration, *, domain: str) -> StreamConfig:
+    values = dict[str, object]()
+    for field in (DeclaredField("name", encode_json(declaration.name), declaration.origin), *declaration.fields):
+        with _located(declaration, field.origin):
+            if field.name not in StreamConfig.__struct_fields__:
+                raise ValueError(f"unknown field {quote(field.name)}")
+            if DOMAIN_PLACEHOLDER in field.json and not domain:
+                raise ValueError(f"{DOMAIN_PLACEHOLDER.decode()} needs `jetstream {{ domain }}`")
+            value = field.json.replace(DOMAIN_PLACEHOLDER, encode_json(domain)[1:-1])
+            body = b'{"%b":%b}' % (field.name.encode(), value)
+            values[field.name] = getattr(decode_request(body, StreamConfig, strict=True), field.name)
+    base = _build_bucket(declaration.name, is_mirror="mirror" in values) if declaration.is_bucket else StreamConfig()
+    return replace(base, **values)
+
+
+def _build_bucket(stream: str, *, is_mirror: bool) -> StreamConfig:
+    """Return the settings that the client libraries give a new bucket."""
+    return StreamConfig(
+        subjects=[] if is_mirror else [f"$KV.{stream.removeprefix('KV_')}.>"],
+        max_msgs_per_subject=1,
+        discard="new",
+        allow_direct=True,
+        mirror_direct=is_mirror,
+        deny_delete=True,
+        allow_rollup_hdrs=True,
+    )
+
+
+def _choose_account(name: str, with_jetstream: Sequence[str], options: Options) -> str:
+    if name == GLOBAL_ACCOUNT:
+        return name  # It may lack JetStream, so that a file which includes deploy/edge and adds accounts still starts.
+    if name and name == system_account(options):
+        raise ValueError("the system account cannot have streams")
+    if options.operators.enabled:
+        if not is_public(name, KeyKind.ACCOUNT):
+            raise ValueError(f"`account` must be a public account key in operator mode, got {quote(name)}")
+    elif not name:
+        if len(with_jetstream) != 1:
+            raise ValueError(f"`account` is required, because {len(with_jetstream)} accounts have JetStream")
+        return with_jetstream[0]
+    elif name not in with_jetstream:
+        raise ValueError(f"there is no account {quote(name)} with JetStream")
+    return name
+
+
+def _check_config(config: StreamConfig, options: Options) -> StreamConfig:
+    """Return the configuration with its defaults. Raise ValueError or ApiError if no stream can be created with it."""
+    assert options.jetstream is not None, "validate_options refuses declarations without JetStream"
+    if is_staged(config):
+        raise ValueError(f"the metadata key {STAGED_KEY} is only for restores and migrations")
+    validation.check_creatable(config)
+    normalized = validation.normalize_config(config, limits=options.jetstream.limits)
+    validation.check_replicas(normalized, standalone=configured_cluster(options) is None)
+    validation.check_metadata_keys(normalized)
+    if not options.fleet.stream_sync_intervals:
+        refuse_new_sync_interval(normalized, old=None)
+    return normalized
+
+
+class _Subject(Struct, frozen=True):
+    text: str
+    declaration: StreamDeclaration
+
+
+def _check_no_overlap(subjects: Sequence[_Subject]) -> None:
+    if not subjects:
+        return
+    with _located(subjects[-1].declaration, subjects[-1].declaration.origin):
+        pair = find_first_pair([each.text for each in subjects])
+    if pair is not None:
+        earlier, later = subjects[pair.earlier], subjects[pair.later]
+        with _located(later.declaration, later.declaration.origin):
+            other = f"{quote(earlier.text)} of the declaration at {earlier.declaration.origin}"
+            raise ValueError(f"subject {quote(later.text)} overlaps with {other}")

@@ -1,0 +1,133 @@
+"""Schema of `fleet { streams }` and `fleet { buckets }`.
+
+This only translates a declaration into the JSON of the JetStream API. The JetStream role knows and checks the fields.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from services.shared.config.options.node import DeclaredField, StreamDeclaration
+from services.shared.config.schema.jetstream import parse_size
+from services.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
+from services.shared.config.syntax.values import Date
+from services.shared.config.units import DurationError, parse_duration_ns
+from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.json_text import encode_json
+from services.shared.wire.quote import quote
+
+HISTORY_MAX: Final = 64
+"""The number of revisions per key that clients support."""
+_BUCKET_NAME: Final = re.compile(r"[\w-]+", re.ASCII)
+_BUCKET_PREFIX: Final = "KV_"
+_BUCKET_ALIASES: Final = {"history": "max_msgs_per_subject", "ttl": "max_age", "max_value_size": "max_msg_size"}
+_DURATIONS: Final = ("max_age", "ttl", "duplicate_window", "subject_delete_marker_ttl", "inactive_threshold")
+_SIZES: Final = ("max_bytes", "max_msg_size", "max_value_size")
+
+
+def parse_declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration, ...]:
+    """Convert a map from names to fields. An entry that is `false` withdraws the declaration of an earlier file."""
+    declarations = list[StreamDeclaration]()
+    for key, value in expect_map(entry.value, f"Expected {entry.key} to be a map of names").items():
+        if not value.referenced and value.data is not False:
+            with entry.context.diagnostics.collecting():
+                declarations.append(_declaration(Entry(key, value, entry.context), is_bucket=are_buckets))
+    return tuple(declarations)
+
+
+def _declaration(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
+    expect_map(entry.value, f"Expected the declaration of {quote(entry.key)} to be a map")
+    entries = _list_entries(entry)
+    name = string(entries.pop("name")) if "name" in entries else entry.key
+    account = string(entries.pop("account")) if "account" in entries else ""
+    if is_bucket and not _BUCKET_NAME.fullmatch(name):
+        raise entry.error(f"a bucket's name may have only letters, digits, - and _, got {quote(name)}")
+    fields = dict[str, DeclaredField]()
+    for key, each in entries.items():
+        with entry.context.diagnostics.collecting():
+            field = _BUCKET_ALIASES.get(key, key) if is_bucket else key
+            if field in fields:
+                raise each.error(f"{key} sets {field}, which is already set at {fields[field].origin}")
+            value = _bucket_value(each, field=field, bucket=name) if is_bucket else _to_json(each)
+            fields[field] = DeclaredField(name=field, json=encode_json(value), origin=str(each.value.at))
+    return StreamDeclaration(
+        account=account,
+        name=_BUCKET_PREFIX + name if is_bucket else name,
+        is_bucket=is_bucket,
+        fields=tuple(fields.values()),
+        origin=str(entry.value.at),
+    )
+
+
+def _list_entries(block: Entry) -> dict[str, Entry]:
+    return {key: Entry(key, value, block.context) for key, value in by_lower_case_key(block).items()}
+
+
+def _to_json(entry: Entry) -> object:
+    data = entry.value.data
+    if entry.key in _DURATIONS:
+        return _duration(entry)
+    if entry.key in _SIZES:
+        return parse_size(entry, entry.key)
+    if isinstance(data, list):
+        return [_to_json(Entry(entry.key, element, entry.context)) for element in data]
+    if not isinstance(data, dict):
+        return data.text if isinstance(data, Date) else data
+    if entry.key == "metadata":
+        return {key: string(Entry(key, value, entry.context)) for key, value in data.items()}
+    return _source(entry) if entry.key in ("mirror", "sources") else _to_object(entry)
+
+
+def _to_object(block: Entry) -> JsonObject:
+    return {key: _to_json(each) for key, each in _list_entries(block).items()}
+
+
+def _duration(entry: Entry) -> int:
+    """A number is refused, because the API would mean nanoseconds, other options seconds, and `30m` is 30 million."""
+    data = entry.value.data
+    if type(data) is int and data == 0:
+        return 0
+    if not isinstance(data, str):
+        raise entry.error(f'{entry.key} must be a duration in quotes, such as "30m" or "7d"')
+    try:
+        return parse_duration_ns(data, with_days=True)
+    except DurationError as error:
+        raise entry.error(f"error parsing {entry.key}: {error}") from None
+
+
+def _source(entry: Entry) -> JsonObject:
+    """As in the client libraries, `domain` stands for that domain's API prefix."""
+    source = _to_object(entry)
+    if (domain := source.pop("domain", None)) is None:
+        return source
+    if "external" in source or not isinstance(domain, str):
+        raise entry.error("domain must be the name of a JetStream domain, and cannot be combined with external")
+    return source | {"external": {"api": f"$JS.{domain}.API"}}
+
+
+def _bucket_value(entry: Entry, *, field: str, bucket: str) -> object:
+    value = _to_json(entry)
+    if field == "subjects":
+        raise entry.error("a bucket has no subjects option, because its name decides them")
+    if field == "max_msgs_per_subject" and not (isinstance(value, int) and 1 <= value <= HISTORY_MAX):
+        raise entry.error(f"{entry.key} must be 1 to {HISTORY_MAX}")
+    if field == "mirror" and isinstance(value, dict):
+        return _name_origin(value)
+    if field == "sources" and isinstance(value, list):
+        return [_rename_keys(_name_origin(each), bucket) if isinstance(each, dict) else each for each in value]
+    return value
+
+
+def _name_origin(source: JsonObject) -> JsonObject:
+    """The origin of a bucket is a bucket too, and may be named with or without its stream's prefix."""
+    name = source.get("name")
+    return source | {"name": _BUCKET_PREFIX + name.removeprefix(_BUCKET_PREFIX)} if isinstance(name, str) else source
+
+
+def _rename_keys(source: JsonObject, bucket: str) -> JsonObject:
+    """Move the keys of another bucket to this one's subjects, unless the source has transforms of its own."""
+    origin = str(source.get("name", "")).removeprefix(_BUCKET_PREFIX)
+    if origin == bucket:
+        return source
+    return {"subject_transforms": [{"src": f"$KV.{origin}.>", "dest": f"$KV.{bucket}.>"}]} | source
