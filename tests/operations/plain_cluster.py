@@ -43,8 +43,8 @@ def plain_cluster(folder, build, script=REPOSITORY / "deploy/cluster/run"):
 
 
 @contextmanager
-def edge_site(folder, build):
-    (folder / "edge").symlink_to(REPOSITORY / "deploy/edge")
+def edge_site(folder, build, source=REPOSITORY):
+    (folder / "edge").symlink_to(source / "deploy/edge")
     listeners = {"CLIENT_LISTEN": "127.0.0.1:4225", "MONITOR_LISTEN": "127.0.0.1:8225"}
     command = [build / "bin/natsfleet", "server", "-c", "edge/edge.conf"]
     with background(command, folder / "edge.log", EDGE_NAME="edge", DATA_DIR="edge-data", **listeners):
