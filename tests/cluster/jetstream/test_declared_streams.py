@@ -146,6 +146,12 @@ async def test_invalid_declaration_fails_the_check_the_start_and_a_reload(fleet)
     assert message in fleet["n1"].log_text()
 
 
+def test_declaration_is_not_dropped_to_make_two_fleet_blocks_valid(fleet):
+    config = fleet.jetstream("n1") + declare("S { max_age: 1d }") + declare("S { duplicate_window: 2d }")
+    code, output = expect_start_failure(ServerKind.NATSFLEET, config=config, args=["-t"])
+    assert code == 1 and "duplicates window can not be larger then max age" in output, output
+
+
 async def elect(cluster, name):
     async def leads():
         async with cluster.client(name, "sys") as system:

@@ -27,7 +27,9 @@ CUMULATIVE_BLOCKS: Final = (
     ("mqtt",),
 )
 _UNKNOWN_FLEET_KEYS: Final = "fleet"
-_MAPS_OF_NAMES: Final = ("streams", "buckets", "metadata")
+_DECLARATIONS: Final = ("streams", "buckets")
+"""Their merges cannot be left out, because no release has had them without merging them."""
+_MAPS_OF_NAMES: Final = (*_DECLARATIONS, "metadata")
 """The blocks in `fleet` whose keys are no options, so that their letter case matters."""
 
 
@@ -97,7 +99,7 @@ def _merge_fleet(merged: MergedConfig, left_out: Mapping[str, str]) -> None:
         merge = f"fleet.{name.lower()}" if is_known else _UNKNOWN_FLEET_KEYS
         unmerged = own.get(name.lower(), {})
         differs = name not in unmerged or len(unmerged) > 1 or not is_same_data(unmerged[name].data, value.data)
-        if differs:
+        if differs and name.lower() not in _DECLARATIONS:
             merged.merges.append(merge)
         if differs and merge in left_out:
             options |= unmerged
