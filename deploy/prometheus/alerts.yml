@@ -362,6 +362,13 @@ groups:
         annotations:
           summary: "Two leafnodes in account {{ $labels.account }} are named {{ $labels.reason }}."
           runbook: docs/runbook.md#leafnodeduplicated
+      - alert: NatsfleetDeclarationNotApplied
+        expr: max by (account, stream) (natsfleet_problem{kind="DeclarationNotApplied"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} is not as the configuration declares it; see the log."
+          runbook: docs/runbook.md#declarationnotapplied
       - alert: NatsfleetGatewayDown
         expr: max by (instance, reason) (natsfleet_problem{kind="GatewayDown"}) > 0
         for: 1m

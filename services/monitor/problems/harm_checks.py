@@ -63,6 +63,7 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
     yield from _check_harms(nodes, now_s)
     yield from _check_limits(nodes)
     yield from _check_leafnode_names(nodes)
+    yield from _check_declarations(nodes)
     for node in nodes:
         yield from _check_router(node.name, node.router) if node.router else ()
         yield from _check_consumers(node.jetstream) if node.jetstream else ()
@@ -116,6 +117,13 @@ def _check_leafnode_names(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
         yield build_problem(
             "LeafnodeDuplicated", title, cause, duplicate.since_s, reason=name, stream=stream, leafnode=name
         )
+
+
+def _check_declarations(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
+    unapplied = {each.stream: each for node in nodes if node.jetstream for each in node.jetstream.unapplied}
+    for name, each in unapplied.items():
+        about = _Object("", name.account, name.stream)
+        yield _build("DeclarationNotApplied", about, "is not as declared", f"{each.reason}.", since_s=each.since_s)
 
 
 def _check_router(name: str, router: RouterReport) -> Iterator[Problem]:

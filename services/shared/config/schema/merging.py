@@ -27,6 +27,10 @@ CUMULATIVE_BLOCKS: Final = (
     ("mqtt",),
 )
 _UNKNOWN_FLEET_KEYS: Final = "fleet"
+_DECLARATIONS: Final = ("streams", "buckets")
+"""Their merges cannot be left out, because no release has had them without merging them."""
+_MAPS_OF_NAMES: Final = (*_DECLARATIONS, "metadata")
+"""The blocks in `fleet` whose keys are no options, so that their letter case matters."""
 
 
 class MergedConfig(NamedTuple):
@@ -95,7 +99,7 @@ def _merge_fleet(merged: MergedConfig, left_out: Mapping[str, str]) -> None:
         merge = f"fleet.{name.lower()}" if is_known else _UNKNOWN_FLEET_KEYS
         unmerged = own.get(name.lower(), {})
         differs = name not in unmerged or len(unmerged) > 1 or not is_same_data(unmerged[name].data, value.data)
-        if differs:
+        if differs and name.lower() not in _DECLARATIONS:
             merged.merges.append(merge)
         if differs and merge in left_out:
             options |= unmerged
@@ -128,15 +132,16 @@ def _merge_deeply(definitions: list[_Definition]) -> _Definition:
     result = _last_of(values)
     if isinstance(result.data, dict):
         result.replaced = [value for value in values if not isinstance(value.data, dict)]
-        groups = _group_by_key(entry for value in values for entry in _definitions(value))
+        entries = (entry for value in values for entry in _definitions(value))
+        groups = _group_by_key(entries, keeps_case=definitions[-1].key.lower() in _MAPS_OF_NAMES)
         result.data = dict(map(_merge_deeply, groups))
     return _Definition(definitions[-1].key, result)
 
 
-def _group_by_key(definitions: Iterable[_Definition]) -> Iterable[list[_Definition]]:
+def _group_by_key(definitions: Iterable[_Definition], *, keeps_case: bool) -> Iterable[list[_Definition]]:
     groups: dict[str, list[_Definition]] = {}
     for definition in definitions:
-        groups.setdefault(definition.key.lower(), []).append(definition)
+        groups.setdefault(definition.key if keeps_case else definition.key.lower(), []).append(definition)
     return groups.values()
 
 
