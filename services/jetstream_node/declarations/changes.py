@@ -17,6 +17,7 @@ from services.jetstream_node.streams.sources import build_key
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.validation import normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.subjects.tokens import covers
 from services.shared.wire.times import format_go_duration
 
 _LIMITS: Final = ("max_age", "max_msgs", "max_bytes", "max_msgs_per_subject")
@@ -51,14 +52,14 @@ def plan_update(declared: DeclaredStream, stream: Stream, account: Account, limi
     validate_update(old, new)
     if losses := list(list_losses(old, new)):
         raise DeclarationError(
-            f"It could remove stored messages, because it {' and '.join(losses)}. "
+            f"It could lose messages, because it {' and '.join(losses)}. "
             "Change the declaration, or make this change yourself, for example with `nats stream edit`"
         )
     return Update(wanted, fields)
 
 
 def list_losses(old: StreamConfig, new: StreamConfig) -> Iterator[str]:
-    """Yield the changes between two normalized configurations that could remove messages, whatever is stored now."""
+    """Yield the changes between two normalized configurations that could lose messages, whatever is stored now."""
     for name in _LIMITS:
         before, after = getattr(old, name), getattr(new, name)
         if after > 0 and not 0 < before <= after:
@@ -76,6 +77,9 @@ def list_losses(old: StreamConfig, new: StreamConfig) -> Iterator[str]:
         yield f"lowers num_replicas from {old.num_replicas} to {new.num_replicas}"
     if new.first_seq > old.first_seq:
         yield f"raises first_seq from {old.first_seq} to {new.first_seq}"
+    # A publisher that asks for no ack would not notice that its messages are no longer stored.
+    if uncovered := [each for each in old.subjects if not any(covers(kept, each) for kept in new.subjects)]:
+        yield f"drops the subject {uncovered[0]}"
     # An origin with interest retention removes what it has kept for a source's consumer when that is deleted.
     sources = {build_key(source): source for source in new.sources}
     if dropped := [source.name for source in old.sources if sources.get(build_key(source)) != source]:

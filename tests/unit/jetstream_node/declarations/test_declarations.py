@@ -195,7 +195,11 @@ def test_stream_that_is_as_declared_needs_no_update(old, new):
         ),
         ("max_msgs: 5", "discard: new", ["discard"]),
         ("discard: new", "discard: old", ["discard"]),
-        ("", "subjects: [other], max_msg_size: 10, num_replicas: 3", ["max_msg_size", "num_replicas", "subjects"]),
+        (
+            "subjects: [a.b]",
+            'subjects: [other, "a.*"], max_msg_size: 10, num_replicas: 3',
+            ["max_msg_size", "num_replicas", "subjects"],
+        ),
         ("sources: [{ name: A }]", "sources: [{ name: B }, { name: A }]", ["sources"]),
     ],
 )
@@ -228,6 +232,7 @@ def test_update_keeps_the_fields_and_metadata_that_it_does_not_name():
         ("", "subject_delete_marker_ttl: 1d", "turns on allow_msg_ttl and turns on allow_rollup_hdrs"),
         ("num_replicas: 3", "num_replicas: 1", "lowers num_replicas from 3 to 1"),
         ("", "first_seq: 100", "raises first_seq"),
+        ('subjects: ["a.>", b]', 'subjects: ["a.*", b]', "drops the subject a.>"),
         ("sources: [{ name: A }, { name: B }]", "sources: [{ name: A }]", "drops or changes the source B"),
         ("sources: [{ name: A }]", "sources: [{ name: A, opt_start_seq: 9 }]", "drops or changes the source A"),
     ],
