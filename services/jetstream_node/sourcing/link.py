@@ -41,8 +41,6 @@ REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""
 ABSENT_TIMEOUT_S: Final = sum(REQUEST_TIMEOUTS_S)
 """An origin that is absent gets one attempt in place of those, because the router reports its return."""
-ABSENT_PAUSE_S: Final = 900.0
-"""It is asked again only in case it has a responder that the router does not recognize."""
 STALL_TIMEOUT_S: Final = 9.0
 """How late a heartbeat may be."""
 STALL_TIMEOUT_MAX_S: Final = 160.0
@@ -197,12 +195,13 @@ class Link:
                     error = as_api_error(failure, self._log, "a mirror or source")
                     self._error = error.info
                     self.warn(f"cannot set up the consumer: {error.description!r}")
+                    if not isinstance(failure, NoResponseError):
+                        presence.on_answered()
                     is_transient = error.err_code in _TRANSIENT or presence.is_starting
                     backoff_s = 0.0 if presence.returned_s > failed_s else backoff_s
                     backoff_s, failed_s = _next_backoff(backoff_s, is_transient=is_transient), trio.current_time()
-                    pause_s = ABSENT_PAUSE_S if presence.is_absent else backoff_s
                     with presence.until_return():
-                        await trio.sleep(pause_s * random.uniform(*_JITTER))
+                        await trio.sleep(max(backoff_s, presence.pause_s) * random.uniform(*_JITTER))
                     continue
                 if self._difference and consumer.takes_acks:
                     # Going on would acknowledge the messages that the mirror cannot store, and the origin drop them.
@@ -251,6 +250,7 @@ class Link:
             with self._presence.until_return() as asking:
                 consumer = await self._ask(marker)
             if not asking.cancel_called:
+                self._presence.on_answered()
                 if self._reached_s < self._presence.returned_s:
                     self._reached_s = trio.current_time()
                 return consumer

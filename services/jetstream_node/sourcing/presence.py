@@ -13,6 +13,7 @@ from services.jetstream_node.transport.interest import InterestWatches
 
 STARTING_S: Final = 10.0
 """For this long after its return, a site may still be opening or creating its streams."""
+ABSENT_PAUSE_MAX_S: Final = 900.0
 
 
 class Presence:
@@ -20,14 +21,25 @@ class Presence:
 
     def __init__(self, on_return: Callable[[], None]) -> None:
         self._on_return = on_return
-        self._is_present: bool | None = None
+        self._has_report = False
+        self._absent_since_s: float | None = None
         self._waiting = trio.CancelScope()
         self.returned_s = -math.inf
         """When the origin last connected, on trio's clock."""
 
     @property
     def is_absent(self) -> bool:
-        return self._is_present is False
+        return self._absent_since_s is not None
+
+    @property
+    def pause_s(self) -> float:
+        """How long to leave an absent origin alone. It may have a responder that the router does not recognize."""
+        since_s = self._absent_since_s
+        return 0 if since_s is None else min(2 * (trio.current_time() - since_s), ABSENT_PAUSE_MAX_S)
+
+    def on_answered(self) -> None:
+        """The origin is present, whatever the router has reported."""
+        self._absent_since_s = None
 
     @property
     def is_starting(self) -> bool:
@@ -48,7 +60,8 @@ class Presence:
         return self._waiting
 
     def _on_report(self, is_present: bool) -> None:
-        is_first, self._is_present = self._is_present is None, is_present
+        is_first, self._has_report = not self._has_report, True
+        self._absent_since_s = None if is_present else trio.current_time()
         if is_present and not is_first:
             self.returned_s = trio.current_time()
             self._waiting.cancel()

@@ -130,6 +130,18 @@ async def test_absent_site_is_not_polled(fleet: Deployment) -> None:
         await hub.wait_for_messages("ALL", 1, within_s=RESUME_S)
 
 
+async def test_origin_that_the_router_does_not_recognize_is_asked_again_soon(fleet: Deployment) -> None:
+    """This API is a queue subscription. Once it has answered, an error must not count as the absence of a site."""
+    fleet.start("hub", fleet.jetstream("hub", "domain: hub"))
+    refusal = b'{"error":{"code":503,"err_code":10008,"description":"unavailable"}}'
+    async with jetstream_client(fleet["hub"]) as hub, raw_client(fleet["hub"]) as relay:
+        await (await relay.connect(headers=True)).subscribe("$JS.shop.API.CONSUMER.CREATE.>", queue="relays")
+        await hub.create_stream("ALL", sources=[SOURCE])
+        with trio.fail_after(10):
+            for _ in range(3):
+                await relay.publish((await relay.expect_message()).reply, refusal)
+
+
 @pytest.mark.mixed
 @pytest.mark.parametrize("kind", list(ServerKind), ids=lambda kind: kind.value)
 async def test_idle_site_sends_few_heartbeats(fleet: Deployment, tmp_path: Path, kind: ServerKind) -> None:
