@@ -41,6 +41,8 @@ REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""
 ABSENT_TIMEOUT_S: Final = sum(REQUEST_TIMEOUTS_S)
 """An origin that is absent gets one attempt in place of those, because the router reports its return."""
+ORIGINS_MAX: Final = 16
+"""How many earlier origins a source remembers."""
 STALL_TIMEOUT_S: Final = 9.0
 """How late a heartbeat may be."""
 STALL_TIMEOUT_MAX_S: Final = 160.0
@@ -110,6 +112,10 @@ class Link:
         self._stall_timeout_s = STALL_TIMEOUT_S
         self._difference: ApiError | None = None
         self._change: HistoryChange | None = None
+        self._left_at: dict[str, int] = {}
+        """The last sequence copied from each origin that another one has replaced, by identity."""
+        self._moved_to = ""
+        """The identity of the origin at whose sequence the source was last put. Only a copied message records that."""
         self._gap = trio.Event()
         self._retry = trio.Event()
         self._scope = trio.CancelScope()
@@ -226,10 +232,8 @@ class Link:
             self._set_difference(marker := mark_mirror(equal_until=change.seq))
             return marker
         state = await self._query_state()
-        # The command names the source by its index, which an update in progress may change. The next attempt retries.
-        if self.origin.source in self.origin.stream.config.sources[state.index : state.index + 1]:
-            position = commands.SourcePosition(state.index, change.seq)
-            await self._store.execute(self._group, commands.EndBatch([], [position]))
+        if await self._move_source(state, change.seq):
+            self._moved_to = consumer.identity
             text = f"the origin was restored from a backup; continuing after sequence {change.seq}"
             if change.is_loss:
                 text = (
@@ -261,15 +265,49 @@ class Link:
             with suppress(NoResponseError):
                 async with self.pacer.turn():
                     state = await self._query_state()
-                    progress = replace(state, identity=marker or state.identity)
+                    progress = replace(state, identity=marker or state.identity or self._moved_to)
                     timeout_s = ABSENT_TIMEOUT_S if self._presence.is_absent else usual_s
                     consumer = await self.origin.open_consumer(progress, timeout_s=timeout_s)
                     self._count_missed(progress, consumer)
+                    if progress.identity not in ("", consumer.identity) and not consumer.takes_acks:
+                        return await self._change_origin(state, progress.identity, consumer, timeout_s=timeout_s)
                     return consumer
             if self._presence.is_absent:
                 await trio.sleep_until(deadline)
                 break
         raise NoResponseError
+
+    async def _change_origin(
+        self, state: SourceView, left: str, consumer: OriginConsumer, *, timeout_s: float
+    ) -> OriginConsumer:
+        """Another origin than `left` has answered. If it has been copied before, continue where it was left.
+
+        Otherwise, two sites that take turns under one name would each be copied from their start at every turn.
+        """
+        self._left_at[left], identity = state.seq, consumer.identity
+        if len(self._left_at) > ORIGINS_MAX:
+            del self._left_at[next(iter(self._left_at))]
+        if seq := self._left_at.get(identity, 0):
+            progress = replace(state, identity=identity, seq=seq, message_seq=0, message_time=0)
+            consumer = await self.origin.open_consumer(progress, timeout_s=timeout_s)
+        elif state.identity:
+            return consumer  # The stream worker starts over, because the identity differs.
+        # Going to the start first discards the timestamps of the other origin's messages.
+        if consumer.identity != identity or not await self._move_source(state, 0, seq):
+            raise NoResponseError
+        self._moved_to = identity
+        if seq:
+            self.warn(f"two origins take turns under this name; continuing after sequence {seq} of the current one")
+        return consumer
+
+    async def _move_source(self, state: SourceView, *seqs: int) -> bool:
+        """Put the source at each sequence in turn, with one command. Return false if that must be tried again."""
+        # The command names the source by its index, which an update in progress may change.
+        if self.origin.source not in self.origin.stream.config.sources[state.index : state.index + 1]:
+            return False
+        positions = [commands.SourcePosition(state.index, seq) for seq in seqs]
+        await self._store.execute(self._group, commands.EndBatch([], positions))
+        return True
 
     def _count_missed(self, progress: SourceView, consumer: OriginConsumer) -> None:
         """Count what the origin has removed while it had no consumer for this link.

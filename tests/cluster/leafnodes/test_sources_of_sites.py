@@ -198,3 +198,23 @@ async def test_shipped_hub_notices_a_silent_site_and_its_return(fleet: Deploymen
         cable.unblock(blackhole_existing=True)
         await eventually(lambda: count_leafnodes(fleet["hub"]), within_s=30)
         await eventually(is_active, within_s=RESUME_S)
+
+
+async def test_two_sites_that_take_turns_under_one_name_are_each_copied_once(fleet: Deployment) -> None:
+    """In the fourth turn the site has nothing new, so no copied message records which site the source follows."""
+    (port,) = free_ports(1)
+    fleet.start("hub", fleet.jetstream("hub", "domain: hub") + listener(port), monitoring=True)
+    for store in ("first", "second"):
+        await fill_store(fleet, store)
+    turns = [("first", 3, 4), ("second", 0, 5), ("first", 1, 6), ("second", 0, 6), ("first", 1, 7), ("second", 2, 9)]
+    async with jetstream_client(fleet["hub"]) as hub:
+        await hub.create_stream("ALL", sources=[SOURCE])
+        for turn, (store, new, total) in enumerate(turns):
+            fleet.start("shop", site_config(fleet, port, store=store))
+            async with jetstream_client(fleet["shop"]) as shop:
+                for _ in range(new):
+                    await shop.publish("EVENTS.a")
+                await eventually(lambda count=turn - 1: fleet["hub"].log_text().count("two origins") >= count)
+                await hub.wait_for_messages("ALL", total)
+            fleet.kill("shop")
+        assert (await hub.api("STREAM.INFO.ALL"))["state"]["messages"] == 9
