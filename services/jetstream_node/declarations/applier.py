@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 import trio
@@ -49,7 +49,7 @@ class _Pending(Struct):
 
 
 class DeclarationApplier:
-    """Applies the declarations after a start, a reload and an election, and retries those that fail.
+    """Applies the declarations after a start, a reload, an election and a restore, and retries those that fail.
 
     `look_up` asks the resolver for an account.
     """
@@ -64,6 +64,8 @@ class DeclarationApplier:
         self._reloads = 0
         self._reloaded = trio.Event()
         self._unapplied: dict[StreamName, UnappliedDeclaration] = {}
+        self._groups: dict[StreamName, int | None] = {}
+        """The group that each stream had when it was last as declared. A restored stream has another."""
         self.has_tried: Final = trio.Event()
         """Set once each of the first declarations has been applied or has failed."""
 
@@ -81,18 +83,31 @@ class DeclarationApplier:
 
     async def run(self) -> None:
         """Run until cancelled. The node must have caught up with the meta log."""
-        situation, pending = None, list[_Pending]()
+        situation, pending, applied = None, list[_Pending](), 0
         while True:
             self._reloaded = trio.Event()
             if (current := self._observe()) != situation:
                 situation, pending = current, [_Pending(each) for each in self._declared]
-                names = {each.name for each in self._declared}
+                names, self._groups = {each.name for each in self._declared}, {}
                 self._unapplied = {name: each for name, each in self._unapplied.items() if name in names}
                 await self._load_accounts({name.account for name in names})
+            elif applied != (applied := self._core.meta.machine.applied):
+                pending += map(_Pending, self._take_replaced())
             pending = [each for each in pending if not await self._settle(each, current)]
             self.has_tried.set()
             with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
                 await self._reloaded.wait()
+
+    def _take_replaced(self) -> Iterator[DeclaredStream]:
+        for each in self._declared:
+            if each.name in self._groups and self._find_group(each.name) not in (None, self._groups[each.name]):
+                del self._groups[each.name]
+                yield each
+
+    def _find_group(self, name: StreamName) -> int | None:
+        account = self._core.registry.find_account(name.account)
+        stream = None if account is None else account.find_stream(name.stream)
+        return None if stream is None else stream.group
 
     async def _load_accounts(self, names: set[str]) -> None:
         """Every node loads the accounts, because any may get a replica. One that is late is asked for with each retry."""
@@ -131,6 +146,7 @@ class DeclarationApplier:
             self._report(name, f"The JetStream API answers: {failure.description} ({failure.err_code}). {advice}")
         else:
             self._unapplied.pop(name, None)
+            self._groups[name] = self._find_group(name)
             return True
         pending.due_at, pending.pause_s = trio.current_time() + pending.pause_s, min(2 * pending.pause_s, RETRY_MAX_S)
         return False

@@ -46,6 +46,8 @@ def plan_update(declared: DeclaredStream, stream: Stream, account: Account, limi
     wanted = replace(wanted, metadata=old.metadata | wanted.metadata)
     if wanted == old:
         return None
+    if "duplicate_window" not in declared.fields and wanted.max_age > 0:
+        wanted = replace(wanted, duplicate_window=min(wanted.duplicate_window, wanted.max_age))
     new = normalize_config(wanted, limits=limits, account=account)
     if not (fields := sorted(name for name in declared.fields if getattr(new, name) != getattr(old, name))):
         return None

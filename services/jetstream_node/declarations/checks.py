@@ -87,7 +87,10 @@ def _build_config(declaration: StreamDeclaration, *, domain: str) -> StreamConfi
                 raise ValueError(f"{DOMAIN_PLACEHOLDER.decode()} needs `jetstream {{ domain }}`")
             value = field.json.replace(DOMAIN_PLACEHOLDER, encode_json(domain)[1:-1])
             body = b'{"%b":%b}' % (field.name.encode(), value)
-            values[field.name] = getattr(decode_request(body, StreamConfig, strict=True), field.name)
+            try:
+                values[field.name] = getattr(decode_request(body, StreamConfig, strict=True), field.name)
+            except ValueError as error:
+                raise ValueError(f"{field.name}: {error}") from None
     base = _build_bucket(declaration.name, is_mirror="mirror" in values) if declaration.is_bucket else StreamConfig()
     return replace(base, **values)
 

@@ -6,6 +6,7 @@ import os
 import signal
 
 import pytest
+import trio
 
 from tests.kit.console import problems, until_problem
 from tests.kit.eventually import eventually
@@ -14,7 +15,7 @@ from tests.kit.jetstream_clusters import ACCOUNTS, RECOVERY_S, JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
-from tests.kit.servers import REPOSITORY, ServerKind, expect_start_failure
+from tests.kit.servers import REPOSITORY, ServerKind, expect_start_failure, find_natsfleet
 from tests.kit.tenants import OPERATOR, full_resolver, log_in_to_jetstream, log_in_to_system, memory_resolver, push
 from tests.kit.tools import Tool
 
@@ -116,6 +117,25 @@ async def test_change_that_would_remove_messages_is_a_problem_until_the_operator
         await until_config(js, "S", description="new")
     await until_no_problem(server)
     assert count_logged(fleet, "lowers max_msgs from 5 to 2") == 1
+
+
+async def test_declaration_is_applied_to_a_stream_that_a_restore_has_replaced(fleet, tmp_path):
+    fleet.start("n1", fleet.jetstream("n1") + declare("S { subjects: [a], max_msgs: 10 }"))
+    server = fleet["n1"]
+
+    async def run_tool(*arguments):
+        await trio.run_process(
+            [find_natsfleet(), *arguments, tmp_path / "backup", "-s", f"127.0.0.1:{server.client_port}"]
+        )
+
+    async with jetstream_client(server) as js:
+        await until_config(js, "S", max_msgs=10)
+        await run_tool("backup")
+        redeclare(server, "S { subjects: [a, b], max_msgs: 1000 }")
+        await until_config(js, "S", max_msgs=1000)
+        await run_tool("restore", "--replace")
+        await eventually(lambda: count_logged(fleet, "has updated the declared stream") == 2)
+        await until_config(js, "S", max_msgs=1000, subjects=["a", "b"])
 
 
 async def test_refusal_of_the_api_is_retried_and_ends_with_its_declaration(fleet):

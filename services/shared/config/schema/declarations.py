@@ -20,6 +20,7 @@ from services.shared.wire.quote import quote
 HISTORY_MAX: Final = 64
 """The number of revisions per key that clients support."""
 _BUCKET_NAME: Final = re.compile(r"[\w-]+", re.ASCII)
+_QUOTED_SIZE: Final = re.compile(r"[0-9]+[KMGT]")
 _BUCKET_PREFIX: Final = "KV_"
 _BUCKET_ALIASES: Final = {"history": "max_msgs_per_subject", "ttl": "max_age", "max_value_size": "max_msg_size"}
 _DURATIONS: Final = ("max_age", "ttl", "duplicate_window", "subject_delete_marker_ttl", "inactive_threshold")
@@ -69,14 +70,22 @@ def _to_json(entry: Entry) -> object:
     if entry.key in _DURATIONS:
         return _duration(entry)
     if entry.key in _SIZES:
+        if isinstance(data, str) and not _QUOTED_SIZE.fullmatch(data):
+            raise entry.error(f"{entry.key} must be a size without quotes, such as 1GB, got {quote(data)}")
         return parse_size(entry, entry.key)
     if isinstance(data, list):
         return [_to_json(Entry(entry.key, element, entry.context)) for element in data]
     if not isinstance(data, dict):
         return data.text if isinstance(data, Date) else data
     if entry.key == "metadata":
-        return {key: string(Entry(key, value, entry.context)) for key, value in data.items()}
+        return {key: _metadata_value(Entry(key, value, entry.context)) for key, value in data.items()}
     return _source(entry) if entry.key in ("mirror", "sources") else _to_object(entry)
+
+
+def _metadata_value(entry: Entry) -> str:
+    if not isinstance(text := entry.value.data, str):
+        raise entry.error(f"the metadata key {quote(entry.key)} must have a text in quotes")
+    return text
 
 
 def _to_object(block: Entry) -> JsonObject:

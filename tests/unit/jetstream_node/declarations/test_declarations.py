@@ -92,7 +92,9 @@ def test_later_block_changes_adds_and_withdraws_declarations():
         ("streams { S {\nmax_msg_size: 4GB\n} }", 4, "max_msg_size of type int32"),
         ("streams { S {\nmax_msgs: 1.5\n} }", 4, "max_msgs of type int64"),
         ("streams { S {\nsubjects: a\n} }", 4, "subjects of type []string"),
-        ("streams { S {\nretention: forever\n} }", 4, "forever"),
+        ("streams { S {\nretention: forever\n} }", 4, "retention: "),
+        ('streams { S { max_bytes: "1GB" } }', 3, "max_bytes must be a size without quotes"),
+        ("streams { S { metadata { x: 1 } } }", 3, 'the metadata key "x" must have a text in quotes'),
         ("streams { S {\nmirror: O\n} }", 4, "mirror"),
         (
             "streams { S {\nmirror { name: O, domain: a, external { api: b } }\n} }",
@@ -216,6 +218,7 @@ def test_update_keeps_the_fields_and_metadata_that_it_does_not_name():
     ("old", "new", "reason"),
     [
         ("max_age: 2d", "max_age: 1d", "lowers max_age from 48h0m0s to 24h0m0s"),
+        ("max_age: 2d", 'max_age: "1m"', "lowers max_age from 48h0m0s to 1m0s"),
         ("", "max_age: 1d", "lowers max_age from unlimited to 24h0m0s"),
         ("max_msgs: 5", "max_msgs: 4, description: new", "lowers max_msgs from 5 to 4"),
         ("discard: new", "max_bytes: 1KB", "lowers max_bytes from unlimited to 1024"),
