@@ -7,7 +7,7 @@ import urllib.request
 from http.client import HTTPException
 from typing import Final
 
-from services.monitor.problems.kinds import ProblemList
+from services.shared.problems.kinds import ProblemList
 from services.shared.telemetry.log import sanitize_line
 from services.shared.wire.untrusted_json import decode_json
 

@@ -8,10 +8,10 @@ from starlette.requests import Request
 
 from services.monitor.cluster.quorum import compute_quorums
 from services.monitor.cluster.safe_stop import SafeToStopResult, check_safe_to_stop
-from services.monitor.cluster.stall import explain_stall
 from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerQueryClient
 from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report, resolve_account
 from services.monitor.web.responses import HttpResponse, render_error, render_report
+from services.shared.problems.stall import explain_stall
 
 EXPLAINED_MAX: Final = 10
 """Maximum number of groups or consumers described in `sentence`. The accompanying list is complete."""

@@ -19,7 +19,6 @@ import msgspec
 from starlette.requests import Request
 
 from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
-from services.monitor.problems.harm_checks import NodeReports
 from services.monitor.problems.observation import Observation, Server
 from services.monitor.problems.watcher import FRESH_S, ProblemWatcher
 from services.monitor.system.client import ACCOUNT_STATISTICS, WRONG_SHAPE, ServerQueryClient, ServerRef, ServerReply
@@ -27,6 +26,7 @@ from services.monitor.system.reports import fetch, fetch_each, fetch_jetstream_r
 from services.monitor.system.views import Accstatz, Connz, Healthz, HostedStream, Jsz, Varz, Volume, group_by_account
 from services.monitor.web.responses import HttpResponse
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.problems.harm_checks import NodeReports
 from services.shared.system.reports import JetStreamReport, StreamName
 
 ROWS_MAX: Final = 200

@@ -8,8 +8,8 @@ from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exposition import Row, counter, gauge
 from services.monitor.metrics.object_limit import ObjectLimit
-from services.monitor.problems.harm_checks import NodeReports
-from services.monitor.problems.kinds import Problem
+from services.shared.problems.harm_checks import NodeReports
+from services.shared.problems.kinds import Problem
 from services.shared.system.harms import merge_harms
 from services.shared.system.reports import ConsumerWait, StreamName
 

@@ -26,11 +26,11 @@ from services.monitor.console.login.requests import (
     check_name,
 )
 from services.monitor.console.settings import parse_duration
-from services.monitor.formatting import format_bytes
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.client.redrive.letters import StoredMessage, get_message
+from services.shared.problems.formatting import format_bytes
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode

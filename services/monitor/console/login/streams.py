@@ -10,9 +10,9 @@ from services.monitor.console.login.keys import read_subjects
 from services.monitor.console.login.messages import find_seq_at
 from services.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
 from services.monitor.console.settings import display_name, kind_of, parse_settings
-from services.monitor.formatting import format_bytes
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
+from services.shared.problems.formatting import format_bytes
 from services.shared.wire.go_json.fields import JsonObject
 
 HISTORY_MAX: Final = 64

@@ -13,10 +13,10 @@ from services.monitor.console.pages.forms import create_action, subject_actions
 from services.monitor.console.pages.layout import Cell, Column, DeliveryForm, Facts, Page, Table, Tools, Value, link
 from services.monitor.console.pages.streams import stream_table
 from services.monitor.console.pages.subjects import lookup_form
-from services.monitor.formatting import format_count
 from services.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef
 from services.monitor.system.reports import fetch_each
 from services.monitor.system.views import AccountStatistics, Accstatz, group_by_account
+from services.shared.problems.formatting import format_count
 
 FRESH_S: Final = 15
 PATIENCE_S: Final = 0.4

@@ -12,8 +12,8 @@ import pygal
 
 from services.monitor.console.pages.context import Context
 from services.monitor.console.pages.layout import Chart
-from services.monitor.formatting import format_bytes, format_count
 from services.monitor.system.history import HISTORY_S, Sample
+from services.shared.problems.formatting import format_bytes, format_count
 
 STEP_S: Final = 20
 """Two heartbeats long, so that each running server has a sample in each step."""

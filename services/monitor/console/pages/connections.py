@@ -22,9 +22,9 @@ from services.monitor.console.pages.layout import (
     link,
 )
 from services.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
-from services.monitor.formatting import format_bytes, format_count, format_duration
 from services.monitor.system.client import ServerRef
 from services.monitor.system.views import Connection, Connz, Peer, RateLimit
+from services.shared.problems.formatting import format_bytes, format_count, format_duration
 from services.shared.system.reports import Rates
 from services.shared.system.stream_lists import StreamzOptions
 from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM

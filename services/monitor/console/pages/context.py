@@ -10,11 +10,11 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from services.monitor.console.pages.layout import PAGE_ROWS, Cell, LinkedProblem, Paging, Problems, Section, link
-from services.monitor.problems.kinds import Problem
 from services.monitor.problems.watcher import Result
 from services.monitor.system.client import ServerQueryClient, ServerRef
 from services.monitor.system.history import History
 from services.monitor.system.reports import fetch_each
+from services.shared.problems.kinds import Problem
 
 T = TypeVar("T")
 

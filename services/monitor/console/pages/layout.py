@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from msgspec import Struct
 
-from services.monitor.problems.kinds import Problem
+from services.shared.problems.kinds import Problem
 
 PAGE_ROWS: Final = 50
 

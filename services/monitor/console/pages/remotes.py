@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from services.monitor.console.pages.connections import close_action, subject_list, traffic_facts
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
 from services.monitor.console.pages.layout import Cell, Column, Facts, Page, Section, Table, Tools, Value, link
-from services.monitor.formatting import format_count
 from services.monitor.system.views import Connection, Gatewayz, Leafz, Peer
+from services.shared.problems.formatting import format_count
 
 _TRAFFIC: Final = (
     Column("Address"),

@@ -27,11 +27,11 @@ from services.monitor.console.pages.layout import (
     link,
 )
 from services.monitor.console.pages.streams import replica_table
-from services.monitor.formatting import format_bytes, format_count
-from services.monitor.problems.harm_checks import NodeReports
 from services.monitor.problems.observation import Server
 from services.monitor.system.client import ServerRef
 from services.monitor.system.views import Leafz, Statistics
+from services.shared.problems.formatting import format_bytes, format_count
+from services.shared.problems.harm_checks import NodeReports
 from services.shared.system.reports import JetStreamReport, Process
 from services.shared.wire.times import SECOND_NS, rfc3339
 

@@ -8,7 +8,6 @@ from typing import Final, NamedTuple, get_args
 import msgspec
 
 from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
-from services.monitor.cluster.stall import explain_stall
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
 from services.monitor.console.pages.forms import consumer_actions, create_action, stream_tools
 from services.monitor.console.pages.layout import (
@@ -25,9 +24,10 @@ from services.monitor.console.pages.layout import (
     link,
 )
 from services.monitor.console.settings import Kind
-from services.monitor.formatting import format_bytes, format_count
 from services.monitor.system.client import ServerRef
 from services.monitor.system.raw_json import indent_json
+from services.shared.problems.formatting import format_bytes, format_count
+from services.shared.problems.stall import explain_stall
 from services.shared.system.reports import JetStreamReport
 from services.shared.system.stream_lists import (
     BUCKET_PREFIXES,

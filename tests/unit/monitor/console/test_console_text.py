@@ -8,8 +8,8 @@ from services.monitor.console import settings
 from services.monitor.console.endpoints import render_shell
 from services.monitor.console.login.payloads import to_bytes, to_editable
 from services.monitor.console.pages.runbook import _read_entries, parse_entry
-from services.monitor.problems.kinds import KINDS
 from services.shared.client.errors import CommandError
+from services.shared.problems.kinds import KINDS
 
 NUMBERS = st.integers(1, 2**63 - 1) | st.integers(1, 999).map(lambda count: count * 3600 * 10**9)
 

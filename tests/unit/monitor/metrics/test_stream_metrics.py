@@ -7,7 +7,7 @@ from typing import Any
 from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
 from services.monitor.metrics.object_limit import ObjectLimit
 from services.monitor.metrics.streams import collect_stream_metrics
-from services.monitor.problems.kinds import build_problem
+from services.shared.problems.kinds import build_problem
 from services.shared.system.reports import StreamName
 from tests.kit.recorded_pages import load_recorded_page
 

@@ -3,8 +3,8 @@
 import re
 from typing import get_args
 
-from services.monitor.problems.causes import RULES
-from services.monitor.problems.kinds import KINDS
+from services.shared.problems.causes import RULES
+from services.shared.problems.kinds import KINDS
 from services.shared.system.causes import CLOSE_CAUSES, Cause, find_error_cause
 from services.shared.system.harms import OBJECTS_MAX, WINDOW_S, HarmCounts
 from services.shared.wire import errors

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from services.monitor.cluster.quorum import compute_quorums
 from services.monitor.console.pages.charts import MESSAGES, sum_steps
 from services.monitor.problems.checks import find_problems
-from services.monitor.problems.kinds import KINDS
 from services.monitor.problems.observation import Observation, Server
 from services.monitor.system.client import ServerRef
 from services.monitor.system.history import HISTORY_S, SERVERS_MAX, History
 from services.monitor.system.views import Leafnode, Link, Statistics
+from services.shared.problems.kinds import KINDS
 from services.shared.system import reports
 from tests.kit.servers import REPOSITORY
 

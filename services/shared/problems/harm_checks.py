@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from services.monitor.cluster.stall import explain_stall
-from services.monitor.formatting import format_bytes, format_duration
-from services.monitor.problems.causes import RULES, Rule
-from services.monitor.problems.kinds import Problem, build_problem
+from services.shared.problems.causes import RULES, Rule
+from services.shared.problems.formatting import format_bytes, format_duration
+from services.shared.problems.kinds import Problem, build_problem
+from services.shared.problems.stall import explain_stall
 from services.shared.system.reports import Harm, JetStreamReport, LimitUse, Process, RouterReport, StreamName
 
 _RULES: Final[Mapping[str, Rule]] = {str(cause): rule for cause, rule in RULES.items()}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.monitor.formatting import format_duration
+from services.shared.problems.formatting import format_duration
 from services.shared.system.reports import BlockingKey, ConsumerStatus, Trend
 from services.shared.wire.quote import quote
 
