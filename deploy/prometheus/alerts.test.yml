@@ -556,6 +556,36 @@ tests:
             exp_annotations: {summary: "Two leafnodes in account A are named shop.", runbook: "docs/runbook.md#leafnodeduplicated"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_problem{kind="SiteMessagesExpiring", instance="n1:8222", account="A", reason="shop"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetSiteMessagesExpiring, eval_time: 19m}
+      - alertname: NatsfleetSiteMessagesExpiring
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, account: "A", reason: "shop"}
+            exp_annotations: {summary: "Unsent messages at edge site shop are near their max_age.", runbook: "docs/runbook.md#sitemessagesexpiring"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_problem{kind="SiteDiskLow", instance="n1:8222", account="A", reason="shop"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetSiteDiskLow, eval_time: 19m}
+      - alertname: NatsfleetSiteDiskLow
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: "A", reason: "shop"}
+            exp_annotations: {summary: "The disk of edge site shop is nearly full.", runbook: "docs/runbook.md#sitedisklow"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_problem{kind="SiteUnhealthy", instance="n1:8222", account="A", reason="shop"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetSiteUnhealthy, eval_time: 19m}
+      - alertname: NatsfleetSiteUnhealthy
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: "A", reason: "shop"}
+            exp_annotations: {summary: "Edge site shop has problems of its own; see its page in the console.", runbook: "docs/runbook.md#siteunhealthy"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_problem{kind="DeclarationNotApplied", instance="n1:8222", account="APP", stream="S"}', values: _x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetDeclarationNotApplied, eval_time: 22m}

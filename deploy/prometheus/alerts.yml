@@ -362,6 +362,27 @@ groups:
         annotations:
           summary: "Two leafnodes in account {{ $labels.account }} are named {{ $labels.reason }}."
           runbook: docs/runbook.md#leafnodeduplicated
+      - alert: NatsfleetSiteMessagesExpiring
+        expr: max by (account, reason) (natsfleet_problem{kind="SiteMessagesExpiring"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Unsent messages at edge site {{ $labels.reason }} are near their max_age."
+          runbook: docs/runbook.md#sitemessagesexpiring
+      - alert: NatsfleetSiteDiskLow
+        expr: max by (account, reason) (natsfleet_problem{kind="SiteDiskLow"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of edge site {{ $labels.reason }} is nearly full."
+          runbook: docs/runbook.md#sitedisklow
+      - alert: NatsfleetSiteUnhealthy
+        expr: max by (account, reason) (natsfleet_problem{kind="SiteUnhealthy"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Edge site {{ $labels.reason }} has problems of its own; see its page in the console."
+          runbook: docs/runbook.md#siteunhealthy
       - alert: NatsfleetDeclarationNotApplied
         expr: max by (account, stream) (natsfleet_problem{kind="DeclarationNotApplied"}) > 0
         for: 5m

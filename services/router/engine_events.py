@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
@@ -43,7 +42,6 @@ from services.shared.engine.events import (
     UnknownAccountUsed,
 )
 from services.shared.role_link.info import is_link
-from services.shared.system.reports import DepartedLeafnode
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
@@ -62,7 +60,6 @@ EVENTS_MAX = 512
 PREFIXES_MAX = 1024
 """Number of closed connections whose log prefix is cached for late trace events."""
 
-_SERVER_ID: Final = re.compile(r"N[A-Z2-7]{55}")
 _ARROWS: Final[Mapping[Direction, str]] = {"in": "<<-", "out": "->>", "internal": "<->"}
 
 _AwaitedEvent: TypeAlias = (
@@ -248,19 +245,8 @@ class EventDispatcher:
                 closed = self._record_closed(event, account=event.account, metadata=metadata)
                 if client_info is not None:
                     self._system.events.leafnode_disconnected(client_info, closed)
-                    self._record_departure(closed)
                 return
         self._on_client_closed(event)
-
-    def _record_departure(self, closed: ClosedConnection) -> None:
-        leafnode = decode_metadata(closed.metadata)
-        if leafnode.name:  # The connection to a hub has none.
-            # A server without a name uses its ID, which changes with every start.
-            name = "" if _SERVER_ID.fullmatch(leafnode.name) else leafnode.name
-            departed = DepartedLeafnode(
-                name, leafnode.account, leafnode.ip, closed.reason_text, closed.stopped_ns / 1e9
-            )
-            self._system.failures.on_leafnode_closed(departed)
 
     def _on_client_closed(self, event: ConnectionClosed) -> None:
         cid = event.cid

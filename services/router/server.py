@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
 import trio
@@ -111,6 +112,8 @@ class Router:
             leafnodes=self._leafnodes.peers,
             hub_errors=self._leafnodes.list_errors,
             duplicate_leafnodes=self._leafnodes.list_duplicates,
+            connected_sites=self._leafnodes.list_connected_sites,
+            departed_sites=self._leafnodes.list_departed_sites,
             clusters=self._cluster.remote_clusters,
             unreachable_routes=lambda: self._roles.unreachable_routes(),
             ocsp_cache=lambda: self._ocsp.cache_statistics(),
@@ -235,6 +238,7 @@ class Router:
         self._client_setup.leafnodes = service.acceptor
         self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
         service.connect_handler.on_connected = self._system.on_leafnode_connected
+        service.on_status_wanted = partial(self._system.report_to_hub, service.registry)
         self._system.compare_sites(service.connect_handler)
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:

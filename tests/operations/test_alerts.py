@@ -74,7 +74,8 @@ def test_alerts_are_quiet_when_idle_and_fire_in_drills(project, tmp_path):
     nats("kv", "put", "settings", "colour", "blue")
     eventually_blocking(lambda: message_count("KV_settings", server=EDGE) == 1)
 
-    panels = json.loads((REPOSITORY / "deploy/grafana/dashboards/natsfleet.json").read_text())["panels"]
+    dashboards = (REPOSITORY / "deploy/grafana/dashboards").glob("*.json")
+    panels = [panel for path in dashboards for panel in json.loads(path.read_text())["panels"]]
     expressions = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
     for expression in (*expressions, *set(re.findall(r"natsfleet_\w+", RULES)) - NEED_AN_OPTION):
         eventually_blocking(lambda expression=expression: query(expression), what=f"data for {expression}")

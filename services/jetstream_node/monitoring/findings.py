@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import datetime
 from itertools import compress
 from operator import not_
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -29,8 +29,12 @@ from services.shared.system.jetstream_status import Source
 from services.shared.system.reports import AccountBackup
 from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT
 
+if TYPE_CHECKING:
+    from services.jetstream_node.monitoring.unsent import UnsentFinder
+    from services.jetstream_node.storage.worker_client import WorkerClient
+
 LISTED_MAX: Final = 100
-"""The limit on each kind of finding that only the console shows."""
+"""The limit on the degraded streams, and that on the damaged ones."""
 BACKUPS_LISTED_MAX: Final = 1000
 OVERDUE_INTERVALS: Final = 1.5
 """A run may take longer than the previous one, so a backup is not overdue after exactly one interval."""
@@ -81,6 +85,7 @@ class Inspector:
         self._incidents = incidents
         self._surveyor = surveyor
         self._settings = settings
+        self._unsent: UnsentFinder | None = None
 
     def list_surveyed(self) -> reports.Findings:
         """Return the findings of the last survey, which cost nothing."""
@@ -116,6 +121,13 @@ class Inspector:
             quarantined=len(list_quarantined(self._settings.directory)),
         )
 
+    async def list_unsent(self, store: WorkerClient) -> list[reports.UnsentMessages]:
+        if self._unsent is None:
+            from services.jetstream_node.monitoring.unsent import UnsentFinder  # Lazy import: only a site needs it.
+
+            self._unsent = UnsentFinder(store, self._registry, self._leaders, domain=self._settings.domain)
+        return await self._unsent.find()
+
     def list_backups(self, machine: MetaStateMachine) -> list[reports.AccountBackup]:
         interval_s = self._settings.backup_interval_ns / 1e9
         return list_backup_ages(self._registry.accounts.values(), machine, interval_s=interval_s, now_s=time.time())
@@ -140,7 +152,7 @@ class Inspector:
         silent = list[reports.SilentSource]()
         streams = self._registry.by_group.values()
         for account, stream in [each for each in streams if each[1].config.mirror or each[1].config.sources]:
-            if self._leaders.is_leader(stream.group) and len(silent) < LISTED_MAX:
+            if self._leaders.is_leader(stream.group) and len(silent) < reports.SITES_MAX:
                 with suppress(ApiError):  # deleted concurrently
                     silent += [
                         reports.SilentSource(
@@ -152,4 +164,4 @@ class Inspector:
                         for source in list_sources(await self._info_builder.origins(stream))
                         if source.problem
                     ]
-        return silent[:LISTED_MAX]
+        return silent[: reports.SITES_MAX]

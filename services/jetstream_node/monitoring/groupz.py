@@ -35,6 +35,7 @@ from services.shared.system.reports import (
     Replica,
     StreamName,
     UnappliedDeclaration,
+    UnsentMessages,
 )
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
@@ -46,6 +47,7 @@ class GroupzOptions(msgspec.Struct, frozen=True):
     stream: str = ""
     only: list[StreamName] | None = None
     findings: bool = False
+    unsent: bool = False
 
 
 class GroupReporter:
@@ -81,6 +83,10 @@ class GroupReporter:
         """Collect the current state."""
         health = await self._health.state(with_replicas=True)
         consumers, findings = list[ConsumerStatus](), self._inspector.list_surveyed()
+        # A blocked worker fails the request, because an empty list would say that everything has been sent.
+        unsent = list[UnsentMessages]()
+        if options.unsent:
+            unsent = await self._health.unless_blocked(partial(self._inspector.list_unsent, self._store))
         try:
             if options.findings:
                 findings = await self._health.unless_blocked(partial(self._inspector.inspect, health.streams))
@@ -133,6 +139,7 @@ class GroupReporter:
             is_split=self._health.is_split,
             findings=Findings() if self._health.defers_to_hub else findings,
             unapplied=self._list_unapplied()[:FINDINGS_MAX],
+            unsent=unsent,
             harms=self._inspector.list_harms(),
             waits=self._inspector.list_waits(),
             backups=self._inspector.list_backups(self._machine),

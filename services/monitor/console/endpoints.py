@@ -22,6 +22,7 @@ from services.monitor.console.pages import (
     remotes,
     runbook,
     servers,
+    sites,
     storage,
     streams,
     subjects,
@@ -44,7 +45,7 @@ PAGES: Final[Mapping[str, Callable[[Context], Awaitable[Page]]]] = {
         *(streams.streams, streams.buckets, streams.stream, streams.consumer),
         *(connections.connections, connections.closed, connections.connection),
         *(connections.sessions, connections.session),
-        *(remotes.leafnodes, remotes.leafnode, remotes.gateways, remotes.gateway),
+        *(sites.sites, remotes.leafnodes, remotes.leafnode, remotes.gateways, remotes.gateway),
         *(storage.storage, subjects.subject, drain.drain, runbook.runbook),
     )
 }

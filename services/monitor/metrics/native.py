@@ -63,6 +63,10 @@ def collect_metrics(
     if router:
         metrics += collect_router_metrics(router, limit, now_s)
         internal_errors = {**router.internal_errors, **internal_errors}
+    if router and router.has_sites:
+        from services.monitor.metrics.sites import collect_site_metrics  # Lazy import: only a hub needs it.
+
+        metrics += collect_site_metrics(router, limit, now_s)
     if jetstream:
         metrics += collect_replication_metrics(jetstream, limit)
     durables = [

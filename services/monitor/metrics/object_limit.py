@@ -9,7 +9,7 @@ from services.shared.problems.kinds import Problem
 
 T = TypeVar("T")
 
-CountedKind: TypeAlias = Literal["account", "route", "gateway", "leafnode", "stream", "consumer"]
+CountedKind: TypeAlias = Literal["account", "route", "gateway", "leafnode", "site", "stream", "consumer"]
 
 
 class Selection(NamedTuple, Generic[T]):

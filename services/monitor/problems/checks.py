@@ -13,7 +13,7 @@ from services.shared.problems.formatting import format_duration
 from services.shared.problems.harm_checks import NodeReports, check_nodes
 from services.shared.problems.kinds import KINDS, Problem, build_problem
 from services.shared.problems.node_checks import check_credentials, check_jetstream, check_router, format_title
-from services.shared.system.reports import DepartedLeafnode, RouterReport, StreamName
+from services.shared.system.reports import DEPARTURE_S, EdgeSite, RouterReport, StreamName
 from services.shared.wire.times import SECOND_NS, rfc3339
 
 FORECAST_BASIS_S: Final = 15 * 60
@@ -129,14 +129,16 @@ class _Checks:
             cause = f"The store keeps format {kept}, which allows a rollback but lacks newer features."
             yield build_problem("UpgradeNotFinalized", "The upgrade is not finalized", cause, started_s)
 
-    def _departures(self) -> list[DepartedLeafnode]:
-        """Return the last disconnect of each leafnode that is connected to no server now."""
+    def _departures(self) -> list[EdgeSite]:
+        """Return the last disconnect of each leafnode that has left within a day, and is connected to no server now."""
         routers = [server.router for server in self._seen.servers.values() if server.router]
         departed = sorted(
             (each for router in routers for each in router.departed_leafnodes), key=lambda each: each.since_s
         )
         connected = {(key, leaf.account) for leaf in self._seen.leafnodes for key in (leaf.name, leaf.ip)}
-        latest = {(each.name or each.ip, each.account): each for each in departed}
+        latest = {
+            (each.label, each.account): each for each in departed if each.since_s > self._seen.now_s - DEPARTURE_S
+        }
         return [each for key, each in latest.items() if key not in connected]
 
     def leafnodes(self) -> Iterator[Problem]:
@@ -144,14 +146,14 @@ class _Checks:
             return
         for edge in self._departures():
             cause = f"Its connection from {edge.ip} in account {edge.account} ended ({edge.reason}). It is not back."
-            title = f"Edge site {edge.name or edge.ip} is disconnected"
+            title = f"Edge site {edge.label} is disconnected"
             yield build_problem(
                 "LeafnodeMissing",
                 title,
                 cause,
                 edge.since_s,
                 stream=StreamName(edge.account, ""),
-                leafnode=edge.name or edge.ip,
+                leafnode=edge.label,
             )
         routers = [server.router for server in self._seen.servers.values() if server.router]
         known = {*(each.name for each in self._departures()), *(leaf.name for leaf in self._seen.leafnodes)}

@@ -1,4 +1,4 @@
-"""Recently closed connections, refused logins and lost leafnodes, for monitoring.
+"""Recently closed connections and refused logins, for monitoring.
 
 Writes are frequent and reads are rare, so engine data is stored raw and decoded on demand. Both the number of
 connections and their total number of subscriptions are bounded.
@@ -15,13 +15,11 @@ from msgspec.structs import asdict
 
 from services.shared.engine.events import FinalStats
 from services.shared.engine.views import ConnectionView, SubscriptionView
-from services.shared.system.reports import DepartedLeafnode, LoginFailures
+from services.shared.system.reports import LoginFailures
 from services.shared.wire.close_reasons import CloseReason
 
 LOGIN_WINDOW_S: Final = 300
 LOGINS_MAX: Final = 10_000
-DEPARTURE_S: Final = 86_400
-DEPARTURES_MAX: Final = 1_000
 SUBSCRIPTIONS_MAX: Final = 100_000
 """Limit on retained subscriptions across all closed connections. The oldest are dropped first."""
 
@@ -29,13 +27,12 @@ _REASON_TEXTS: Final = {int(reason): reason.text for reason in CloseReason}
 
 
 class RecentFailures:
-    """Holds a bounded number of each."""
+    """Holds a bounded number of refused logins."""
 
     def __init__(self) -> None:
         self._logins: deque[float] = deque(maxlen=LOGINS_MAX)
         self._total = 0
         self._last_ip = ""
-        self._departed: dict[tuple[str, str], DepartedLeafnode] = {}
 
     def on_login_refused(self, ip: str, now_s: float) -> None:
         self._logins.append(now_s)
@@ -45,17 +42,6 @@ class RecentFailures:
         while self._logins and self._logins[0] < now_s - LOGIN_WINDOW_S:
             self._logins.popleft()
         return LoginFailures(self._total, len(self._logins), self._logins[0] if self._logins else 0, self._last_ip)
-
-    def on_leafnode_closed(self, leafnode: DepartedLeafnode) -> None:
-        key = leafnode.name or leafnode.ip, leafnode.account
-        self._departed.pop(key, None)
-        self._departed[key] = leafnode
-        if len(self._departed) > DEPARTURES_MAX:
-            del self._departed[next(iter(self._departed))]
-
-    def departed(self, now_s: float) -> list[DepartedLeafnode]:
-        """Return the last disconnect of each leafnode within a day. It may have connected again, here or elsewhere."""
-        return [each for each in self._departed.values() if each.since_s > now_s - DEPARTURE_S]
 
 
 def sum_login_failures(routers: Sequence[LoginFailures]) -> LoginFailures:

@@ -36,6 +36,7 @@ from services.router.leafnodes.protocol import (
 )
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, PendingLeaf, TransportInfo
 from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
+from services.router.leafnodes.sites import Sites
 from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF
@@ -76,6 +77,7 @@ class LeafConnectHandler:
         "registry",
         "server",
         "shared_domain",
+        "sites",
     )
 
     def __init__(
@@ -90,6 +92,7 @@ class LeafConnectHandler:
         self.server = server
         self.registry = LeafRegistry(core.counts)
         self.duplicates = Duplicates(core.log)
+        self.sites = Sites(core.log)
         self.cluster = cluster
         self._engine = core.engine
         self._numbers = core.numbers
@@ -381,6 +384,7 @@ class LeafConnectHandler:
             self.duplicates.on_replaced(duplicate.site, peer.site, self._logins.wall_ns() / 1e9)
         del self._pending[pending.cid]
         self.registry.add(peer)
+        self.sites.on_connected(peer, sends_status=connect.sends_status)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
         leaf = self._connection(connect, authorized)
@@ -428,6 +432,7 @@ class LeafConnectHandler:
             account=account.name,
             is_system=account.is_system,
             permissions=granted,
+            takes_status=connect.sends_status,
         )
         return replace(
             self.initial_handover(peer.cid, websocket=peer.websocket),

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
     from services.router.leafnodes.registry import LeafPeer
     from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService
-    from services.shared.system.reports import DuplicateLeafnode
+    from services.shared.system.reports import DuplicateLeafnode, EdgeSite
 
 MOVE_TIMEOUT_S: Final = 2.0
 
@@ -56,6 +56,12 @@ class LeafnodeLauncher:
 
     def list_duplicates(self) -> list[DuplicateLeafnode]:
         return [] if self._service is None else list(self._service.connect_handler.duplicates.report(time.time()))
+
+    def list_connected_sites(self) -> list[EdgeSite]:
+        return [] if self._service is None else self._service.connect_handler.sites.list_connected()
+
+    def list_departed_sites(self) -> list[EdgeSite]:
+        return [] if self._service is None else self._service.connect_handler.sites.list_departed(time.time())
 
     def prepare(self, options: Options, directory: AuthDirectory, checks: ChecksFor) -> LeafnodeConfig | None:
         """Compile the leafnode options, or return None if this router has never had leafnodes enabled."""

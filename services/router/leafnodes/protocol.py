@@ -52,6 +52,7 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     lame_duck: bool = False
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
+    takes_status: bool = False
 
 
 class LeafConnect(Struct, frozen=True, kw_only=True):
@@ -73,6 +74,7 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     traces: bool = False
     extends_jetstream: bool = False
     """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
+    sends_status: bool = False
 
 
 class ConnectCredentials(Struct, frozen=True, kw_only=True):
@@ -114,6 +116,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         is_natsfleet=reader.string("go").startswith(PRODUCT),
         lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
+        takes_status=reader.boolean("takes_status"),
     )
 
 
@@ -136,6 +139,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         gateway=reader.string("gateway"),
         traces=reader.integer("protocol") >= TRACING_PROTOCOL,
         extends_jetstream=reader.boolean("extends_jetstream"),
+        sends_status=reader.boolean("sends_status"),
     )
 
 
@@ -185,9 +189,12 @@ def encode_connect_info(
     account: str,
     is_system: bool,
     permissions: Permissions | None,
+    takes_status: bool = False,
 ) -> bytes:
     """Encode the reply to CONNECT: the bound account and the publish (`export`) and subscribe (`import`) permissions."""
     values: dict[str, Any] = {"connect_info": True, "remote_account": account, "acc_is_sys": is_system}
+    if takes_status:
+        values["takes_status"] = True
     if permissions is not None:
         values["import"] = _encode_permission(permissions.subscribe)
         values["export"] = _encode_permission(permissions.publish)
@@ -254,6 +261,7 @@ def encode_connect(
     compress_mode: str,
     credentials: ConnectCredentials,
     extends_jetstream: bool = False,
+    sends_status: bool = False,
 ) -> bytes:
     """Encode the CONNECT sent to a hub."""
     return render(
@@ -275,6 +283,7 @@ def encode_connect(
             "jetstream": server.jetstream,
             "deny_pub": tuple(deny_publish),
             "extends_jetstream": extends_jetstream or None,
+            "sends_status": sends_status or None,
             "isolate": isolate,
             "compress_mode": compress_mode,
             "remote_account": remote_account,

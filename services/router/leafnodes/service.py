@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -73,6 +75,7 @@ class LeafnodeService:
         self.registry = connect_handler.registry
         self.acceptor = LeafAcceptor(config=config.listener, connect_handler=connect_handler, engine=engine, log=log)
         self.outages = RemoteOutages()
+        self.on_status_wanted: Callable[[LeafPeer], None] = lambda hub: None
         self._engine = engine
         self._remotes = config.remotes
         self._log = log
@@ -223,6 +226,7 @@ class LeafnodeService:
             compress_mode=compression,
             credentials=build_credentials(url, secret, nonce=hub.nonce),
             extends_jetstream=self.connect_handler.extends(remote, hub),
+            sends_status=hub.is_natsfleet and not remote.hub,
         )
 
     def adopt(
@@ -276,6 +280,9 @@ class LeafnodeService:
         if not closed.is_set():
             with Boundary(self._log, "a system event"):
                 self.connect_handler.on_connected(peer)
+            if info.takes_status and peer.spoke:
+                with Boundary(self._log, "the status for the hub"):
+                    self.on_status_wanted(peer)
             if peer.account == self.connect_handler.directory.system_account and self._nursery is not None:
                 self._nursery.start_soon(self._await_offer, cid, info)
         return closed
@@ -305,8 +312,11 @@ class LeafnodeService:
 
     def on_info(self, cid: int, text: bytes) -> bool:
         """Handle INFO. Return False if `cid` is not a leafnode connection."""
-        if self.registry.find(cid) is None:
+        if (peer := self.registry.find(cid)) is None:
             return False
+        if not self.connect_handler.sites.on_info(peer, text, time.time()):
+            self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
+            return True
         connector = self._solicited.get(cid)
         try:
             if connector is not None:
@@ -352,6 +362,8 @@ class LeafnodeService:
             return None
         if detail:
             self._log.error(f"{known.log_prefix} - {detail}")
+        if peer is not None:
+            self._record_departure(peer, reason)
         closed = self._closed_events.pop(cid, None)
         if closed is not None:
             del self._solicited[cid]
@@ -360,6 +372,11 @@ class LeafnodeService:
         remote = f" - Remote: {peer.remote_name}" if peer is not None and peer.remote_name else ""
         self._log.info(f"{known.log_prefix} - Leafnode connection closed: {reason.text}{remote}")
         return known.metadata.encode()
+
+    def _record_departure(self, peer: LeafPeer, reason: CloseReason) -> None:
+        handler, was_silent = self.connect_handler, reason == CloseReason.STALE_CONNECTION
+        silent_s = handler.policy.silence_max_ns(websocket=peer.websocket) / 1e9 if was_silent else 0
+        handler.sites.on_closed(peer.cid, reason=reason.text, now_s=time.time(), silent_s=silent_s)
 
     def log_prefix(self, cid: int) -> str:
         """Return the log prefix, or an empty string if `cid` is not a leafnode connection."""

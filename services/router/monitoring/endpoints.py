@@ -37,6 +37,7 @@ from services.shared.process.role_plan import RolePlan
 from services.shared.process.steps import Steps
 from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options
 from services.shared.system.jetstream_status import JszOptions, RaftzOptions
+from services.shared.system.reports import RouterReport
 from services.shared.system.requests import (
     Endpoint,
     EndpointError,
@@ -204,9 +205,12 @@ class RouterEndpoints:
         others = nodez.visible_servers(self._sources, self._config.options, cluster=self._services.info.cluster)
         return {"servers": [ServerName(server_id, name) for server_id, name in others.items()]}
 
-    def _nodez(self, options: RequestOptions, requester: Requester) -> object:
-        report = nodez.nodez(self._sources, self._config.options, self._expiries, self._plan)
-        return report
+    def _nodez(self, options: RequestOptions, requester: Requester) -> RouterReport:
+        return self.describe_node()
+
+    def describe_node(self) -> RouterReport:
+        """Return the data of the `NODEZ` response."""
+        return nodez.nodez(self._sources, self._config.options, self._expiries, self._plan)
 
     def _resource_usage(self) -> varz.ResourceUsage:
         return varz.ResourceUsage(

@@ -25,7 +25,7 @@ from services.shared.engine.views import AccountView, ConnectionView, Totals
 from services.shared.process.control import ReloadRejections
 from services.shared.process.steps import Steps, convert_in_steps
 from services.shared.system.jetstream_status import JetStreamSummary
-from services.shared.system.reports import DuplicateLeafnode, Harm, LongSteps
+from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Harm, LongSteps
 from services.shared.system.requests import Requester
 
 if TYPE_CHECKING:
@@ -69,6 +69,8 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     unreachable_routes: Callable[[], list[str]] = list
     hub_errors: Callable[[], list[str]] = list
     duplicate_leafnodes: Callable[[], list[DuplicateLeafnode]] = list
+    connected_sites: Callable[[], list[EdgeSite]] = list
+    departed_sites: Callable[[], list[EdgeSite]] = list
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
     siblings: Callable[[], Sequence[Counters]] = tuple
     """The counters of the node's other routers."""

@@ -46,17 +46,18 @@ from services.shared.wire.json_text import encode_json
 
 if TYPE_CHECKING:
     from services.router.leafnodes.connect_handler import LeafConnectHandler
-    from services.router.leafnodes.registry import LeafPeer
+    from services.router.leafnodes.registry import LeafPeer, LeafRegistry
     from services.router.monitoring.endpoints import RouterEndpoints
     from services.router.monitoring.pages.process import ProfilezOptions
     from services.router.monitoring.routers.siblings import Query, Report, Siblings
     from services.router.monitoring.sources import MonitoringSources
     from services.router.system.latency_reporter import LatencyReporter
     from services.router.system.profile_requests import ProfileRequests
+    from services.router.system.site_reporter import SiteReporter
     from services.router.system.tracer import Tracer
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
-    from services.shared.system.reports import DuplicateLeafnode
+    from services.shared.system.reports import DuplicateLeafnode, EdgeSite
     from services.shared.system.requests import Requester
 
 
@@ -74,6 +75,8 @@ class Topology(Struct, frozen=True, kw_only=True):
     unreachable_routes: Callable[[], list[str]]
     hub_errors: Callable[[], list[str]]
     duplicate_leafnodes: Callable[[], list[DuplicateLeafnode]]
+    connected_sites: Callable[[], list[EdgeSite]] = list
+    departed_sites: Callable[[], list[EdgeSite]] = list
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
 
     def route_links(self) -> Links:
@@ -105,6 +108,7 @@ class SystemService:
         engine, connect_handler, numbers, log = core.engine, core.connect_handler, core.numbers, core.log
         self._system_client = system_client = SystemClient(engine=engine, log=log, options=plan.options.log)
         self._tracer: Tracer | None = None
+        self._site_reporter: SiteReporter | None = None
         self._system_number = 0
         self._is_expiring_traces = False
         self._latency_reporter: LatencyReporter | None = None
@@ -273,6 +277,22 @@ class SystemService:
             from services.router.system.site_lists import SiteLists
 
             self._nursery.start_soon(SiteLists(leafnodes, self.peers, self._log).run, name="leafnode names")
+
+    def report_to_hub(self, registry: LeafRegistry, hub: LeafPeer) -> None:
+        """Send this node's status to a hub for as long as the connection lasts."""
+        if self._site_reporter is None:
+            from services.router.system.site_reporter import SiteReporter  # Lazy import: only a site needs it.
+
+            self._site_reporter = SiteReporter(
+                self._info.name,
+                engine=self._engine,
+                registry=registry,
+                peers=self.peers,
+                describe_router=self._load_endpoints().describe_node,
+                log=self._log,
+            )
+            self._nursery.start_soon(self._site_reporter.run, name="site status")
+        self._site_reporter.add_hub(hub)
 
     def on_handshake_failed(self, closed: ClosedConnection, is_harm: bool) -> None:
         """Publish the disconnect event for a client that closed before handover, and count it if it `is_harm`."""
@@ -503,6 +523,8 @@ class SystemService:
             unreachable_routes=self._topology.unreachable_routes,
             hub_errors=self._topology.hub_errors,
             duplicate_leafnodes=self._topology.duplicate_leafnodes,
+            connected_sites=self._topology.connected_sites,
+            departed_sites=self._topology.departed_sites,
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             long_steps=self.long_steps.totals,

@@ -1,7 +1,8 @@
 """Finds sites with one name at different nodes of a hub, where neither replaces the other.
 
 Each node regularly sends the others its sites that have been connected for longer than the ping timeout. If two such
-connections have one name, the older one has answered a ping since the newer one began.
+connections have one name, the older one has answered a ping since the newer one began. The lists also
+tell a node that a site which has left it is connected to another.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ class SiteLists:
             await trio.sleep(min(max(self._leafnodes.policy.ping_interval_ns / 1e9, INTERVAL_MIN_S), INTERVAL_MAX_S))
             with Boundary(self._log, "the list of leafnodes"):
                 self._settled = {name: peer for name, peer in self._settled.items() if self._is_connected(peer)}
+                if self._leafnodes.sites.has_departed:
+                    self._subscribe()
                 await for_each_batch(tuple(self._leafnodes.registry), self._send)
 
     def _is_connected(self, peer: LeafPeer) -> bool:
@@ -56,14 +59,20 @@ class SiteLists:
                 sites.append(site := peer.site)
                 self._settled.setdefault(site.name, peer)
         if sites:
-            if not self._is_subscribed:
-                self._is_subscribed = True
-                self._peers.subscribe(LEAFNODE_SITES, self._receive)
+            self._subscribe()
             self._compare(sites)
             self._peers.send(LEAFNODE_SITES, msgspec.json.encode(sites), reply="")
 
+    def _subscribe(self) -> None:
+        if not self._is_subscribed:
+            self._is_subscribed = True
+            self._peers.subscribe(LEAFNODE_SITES, self._receive)
+
     def _receive(self, payload: bytes) -> None:
-        self._compare(self._peers.decode(payload, list[Site]) or ())
+        sites = self._peers.decode(payload, list[Site]) or ()
+        self._compare(sites)
+        for site in sites:
+            self._leafnodes.sites.on_connected_elsewhere(name=site.name.name, account=site.name.account, ip=site.ip)
 
     def _compare(self, sites: Sequence[Site]) -> None:
         for site in sites:

@@ -64,6 +64,10 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
     yield from _check_limits(nodes)
     yield from _check_leafnode_names(nodes)
     yield from _check_declarations(nodes)
+    if hubs := [node.router for node in nodes if node.router and node.router.has_sites]:
+        from services.shared.problems.site_checks import check_sites  # Lazy import: only a hub needs it.
+
+        yield from check_sites(hubs, now_s)
     for node in nodes:
         yield from _check_router(node.name, node.router) if node.router else ()
         yield from _check_consumers(node.jetstream) if node.jetstream else ()

@@ -33,6 +33,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "ConsumerLostMessages": Kind(
         "critical", "Start or speed up the consumer's workers, and raise the stream's limits."
     ),
+    "SiteMessagesExpiring": Kind("critical", "Restore the site's link and the hub's source, or raise max_age there."),
     "ConnectionsRefused": Kind("critical", "Raise the limit, or find the application that leaks connections."),
     "NodeUnhealthy": Kind("warning", "Read the node's log and its /healthz."),
     "StreamUnderReplicated": Kind("warning", "Start the missing node or let it catch up before you stop another."),
@@ -62,6 +63,8 @@ KINDS: Final[Mapping[str, Kind]] = {
     "GatewayDown": Kind("warning", "Check that cluster, the link to it, and the gateway's credentials."),
     "LeafnodeMissing": Kind("warning", "Check the edge site's process, link and credentials."),
     "LeafnodeDuplicated": Kind("warning", "Give each of the two sites a server name and a domain of its own."),
+    "SiteDiskLow": Kind("warning", "Enlarge the site's volume, or limit the size or the age of its streams."),
+    "SiteUnhealthy": Kind("warning", "Follow the runbook entries of the problems that the site reports."),
     "HubUnreachable": Kind("warning", "Check the link to the hub, and this site's credentials."),
     "DomainSplit": Kind("warning", "Give this site a domain of its own, or move its streams to the hub."),
     "SourceSilent": Kind("warning", "Check that the origin stream exists and that its site is connected."),

@@ -7,10 +7,9 @@ from typing import Final
 
 from services.shared.problems.formatting import format_bytes, format_duration
 from services.shared.problems.kinds import Problem, build_problem
-from services.shared.system.reports import Expiry, JetStreamReport, RouterReport, StreamName
+from services.shared.system.reports import DISK_LOW_SHARE, Expiry, JetStreamReport, RouterReport, StreamName
 from services.shared.wire.times import SECOND_NS, rfc3339
 
-DISK_LOW_SHARE: Final = 0.1
 FORECAST_S: Final = 4 * 3600
 WAL_BYTES_MAX: Final = 2 << 30
 LOGIN_FAILURES_MIN: Final = 10

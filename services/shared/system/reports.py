@@ -5,7 +5,7 @@ Nodes are identified by server name.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -14,6 +14,17 @@ from services.shared.system.jetstream_status import CatchUp
 EXPIRY_WARNING_S: Final = 14 * 86_400
 FINDINGS_MAX: Final = 2000
 """The limit on each list in a report that `natsfleet_problem` is derived from."""
+DISK_LOW_SHARE: Final = 0.1
+SITES_MAX: Final = 20_000
+"""The limit on the lists that can have an entry for each edge site."""
+DEPARTURE_S: Final = 86_400
+"""For how long a leafnode that has disconnected is reported as missing."""
+SITE_LISTED_MAX: Final = 5
+SITE_NAME_CHARS_MAX: Final = 64
+SITE_TITLE_CHARS_MAX: Final = 160
+
+_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+_Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e10)]
 
 
 class Process(msgspec.Struct, frozen=True):
@@ -79,14 +90,79 @@ class LoginFailures(msgspec.Struct, frozen=True):
     last_ip: str = ""
 
 
-class DepartedLeafnode(msgspec.Struct, frozen=True):
-    """A leafnode that has disconnected from this hub. `name` is empty if it has no `server_name`."""
+class SiteBacklog(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A site's stream that the hub reads. `age_s` is that of the oldest unsent message, so the clocks need not agree."""
+
+    stream: str
+    unsent: _Count = 0
+    age_s: _Seconds = 0
+    max_age_s: _Seconds = 0
+
+
+class SiteProblem(msgspec.Struct, frozen=True):
+    kind: str
+    title: str
+
+
+class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What an edge site tells its hub. The lists have the most urgent entries, and the totals count all."""
+
+    version: str
+    disk_total_bytes: _Count = 0
+    disk_free_bytes: _Count = 0
+    unsent: _Count = 0
+    backlogs: Annotated[list[SiteBacklog], msgspec.Meta(max_length=SITE_LISTED_MAX)] = []
+    problems: Annotated[list[SiteProblem], msgspec.Meta(max_length=SITE_LISTED_MAX)] = []
+    problems_total: _Count = 0
+
+    @property
+    def is_disk_low(self) -> bool:
+        return self.disk_free_bytes < self.disk_total_bytes * DISK_LOW_SHARE
+
+
+class EdgeSite(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A leafnode of this hub, which connected at `since_s`, or disconnected then for the `reason`.
+
+    After a disconnect, `name` is empty if it has no `server_name`, and `lost_s` is when its link last worked for certain.
+    """
 
     name: str
     account: str
     ip: str
     reason: str
     since_s: float
+    nats_version: str = ""
+    status: SiteStatus | None = None
+    reported_s: float = 0
+    status_error: str = ""
+    """Why the latest status was ignored."""
+    lost_s: float = 0
+
+    @property
+    def is_connected(self) -> bool:
+        return not self.reason
+
+    @property
+    def label(self) -> str:
+        return self.name or self.ip
+
+    @property
+    def version(self) -> str:
+        """That of natsfleet, or else the version of nats-server that the connection has stated."""
+        return self.status.version if self.status else self.nats_version and f"NATS {self.nats_version}"
+
+    def find_oldest_s(self, backlog: SiteBacklog) -> float | None:
+        """Return when a stream's oldest unsent message was stored. A site that is away may have stored one at once."""
+        if backlog.unsent:
+            return self.reported_s - backlog.age_s
+        return None if self.is_connected else self.lost_s
+
+    @property
+    def forgotten_s(self) -> float:
+        """A departure is kept until a day after the first unsent message can have expired, and at least for a day."""
+        backlogs = self.status.backlogs if self.status else ()
+        expiries = ((self.find_oldest_s(each) or 0) + each.max_age_s for each in backlogs if each.max_age_s)
+        return max(min(expiries, default=0), self.since_s) + DEPARTURE_S
 
 
 class DuplicateLeafnode(msgspec.Struct, frozen=True):
@@ -135,7 +211,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """Counts by role since the router started. Earlier releases send none."""
     long_steps: list[LongSteps] = []
     login_failures: LoginFailures = LoginFailures()
-    departed_leafnodes: list[DepartedLeafnode] = []
+    connected_leafnodes: list[EdgeSite] = []
+    departed_leafnodes: list[EdgeSite] = []
     duplicate_leafnodes: list[DuplicateLeafnode] = []
     certificate_error: str = ""
     """Why changed certificate files are not in use."""
@@ -150,6 +227,10 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     is_lame_duck: bool = False
     stopped_servers: dict[str, float] = {}
     """The servers that have announced their shutdown, with the seconds since each was last heard."""
+
+    @property
+    def has_sites(self) -> bool:
+        return bool(self.connected_leafnodes or self.departed_leafnodes)
 
     @property
     def started_s(self) -> float:
@@ -320,6 +401,15 @@ class SilentSource(msgspec.Struct, frozen=True):
     since_s: float
 
 
+class UnsentMessages(msgspec.Struct, frozen=True):
+    """What another domain has not fetched from a stream that it reads. `oldest_s` is Unix time."""
+
+    stream: StreamName
+    messages: int = 0
+    oldest_s: float = 0
+    max_age_s: float = 0
+
+
 class UnappliedDeclaration(msgspec.Struct, frozen=True):
     """A stream that is not as the node's configuration declares it. `reason` also says what the operator can do."""
 
@@ -394,6 +484,8 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     """The node has streams of its own, although its hub or a nats-server in its cluster runs the same domain."""
     findings: Findings = Findings()
     unapplied: list[UnappliedDeclaration] = []
+    unsent: list[UnsentMessages] = []
+    """Only on request."""
     harms: list[Harm] = []
     waits: list[ConsumerWait] = []
     """The longest first."""

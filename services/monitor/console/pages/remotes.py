@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from services.monitor.console.pages.connections import close_action, subject_list, traffic_facts
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
 from services.monitor.console.pages.layout import Cell, Column, Facts, Page, Section, Table, Tools, Value, link
+from services.monitor.console.pages.sites import describe_site
 from services.monitor.system.views import Connection, Gatewayz, Leafz, Peer
 from services.shared.problems.formatting import format_count
 
@@ -62,9 +63,11 @@ async def leafnodes(context: Context) -> Page:
 
 
 async def leafnode(context: Context) -> Page:
-    """Show a leafnode's connections in one account, or why it has none."""
+    """Show a leafnode's state and its connections in one account, or why it has none."""
     name, account = context.parameters.name, context.parameters.account
     sections = context.problems(lambda problem: (problem.leafnode, problem.account) == (name, account))
+    site = describe_site(context, name=name, account=account)
+    sections += site
     for server, page in (await context.ask("LEAFZ", {"account": account, "subscriptions": True}, Leafz)).items():
         for leaf in (leaf for leaf in page.leafs or () if name in (leaf.name, leaf.ip)):
             facts: dict[str, Value] = {
@@ -79,7 +82,8 @@ async def leafnode(context: Context) -> Page:
             sections += [Facts(f"Connection to {server.name}", facts), tools, *subject_list(leaf)]
     if not sections:
         raise NotFoundError(f"No leafnode named {name} is connected in account {account}.")
-    return Page(f"Leafnode {name}", sections, [Cell("Leafnodes", link("leafnodes"))])
+    parent = Cell("Sites", link("sites")) if site else Cell("Leafnodes", link("leafnodes"))
+    return Page(f"Leafnode {name}", sections, [parent])
 
 
 async def _gateway_table(context: Context, name: str) -> Table:

@@ -112,7 +112,11 @@ def build_topology(context: Context, leafz: Mapping[ServerRef, Leafz]) -> Topolo
         [*((Cell(name, link("gateway", name=name), "ok"), "gateway") for name in gateways), *above], "gateways"
     )
     picture.add_ring([Cell(name, link("server", server=name), server_tone(context, name)) for name in names])
-    below = [leafnode(name, account, "ok") for (is_hub, name), account in sorted(accounts.items()) if not is_hub]
+    below = [
+        leafnode(name, account, "ok")
+        for (is_hub, name), account in sorted(accounts.items())
+        if not is_hub and name not in gone
+    ]
     picture.add_row([*(leafnode(name, account, "warning") for name, account in gone.items()), *below], "leafnodes")
     links = [(name, "leafnode", leaf.name) for name, leaf in leaves]
     for name, each in statistics.items():

@@ -59,7 +59,6 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
     ]
     now_s = sources.wall_ns() / 1e9
     logins = [sources.failures.logins(now_s), *(counters.logins for counters in sources.siblings())]
-    connected = {(leaf.name, leaf.account) for leaf in sources.leafnodes()}
     processes = msgspec.convert(node_usage(plan.node_pid), list[Process], from_attributes=True)
     gateways, clusters = options.gateway.gateways if options.gateway is not None else (), sources.clusters()
     return RouterReport(
@@ -89,9 +88,8 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         is_lame_duck=sources.is_lame_duck(),
         stopped_servers=sources.stopped_servers(),
         login_failures=sum_login_failures(logins),
-        departed_leafnodes=[
-            each for each in sources.failures.departed(now_s) if (each.name, each.account) not in connected
-        ],
+        connected_leafnodes=sources.connected_sites(),
+        departed_leafnodes=sources.departed_sites(),
     )
 
 

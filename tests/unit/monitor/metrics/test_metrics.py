@@ -172,6 +172,8 @@ def test_every_metric_is_documented() -> None:
         "leaf_remotes_connected": 0,
         "long_steps": [{"role": "router", "thread": "forwarding", "steps": 1, "duration_s": 0.3}],
     }
+    site = {"name": "shop", "account": "A", "ip": "10.0.0.1", "reason": "", "since_s": 1}
+    nodez["connected_leafnodes"] = [site | {"status": {"version": "1", "disk_total_bytes": 9, "disk_free_bytes": 5}}]
     replica = {"leader": "a", "followers": [{"name": "b", "is_current": True}]}
     group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica}
     groupz = {"name": "a", "reachable": {}, "groups": [group, group | {"stream": "S"}]}

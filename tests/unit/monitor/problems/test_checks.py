@@ -60,10 +60,7 @@ def test_disk_forecast_follows_the_growth_of_the_streams():
 
 
 def test_leafnode_that_has_moved_to_another_node_is_not_missing():
-    gone = [
-        reports.DepartedLeafnode(name, "A", ip, "Closed", NOW_S)
-        for name, ip in (("shop", "10.0.0.1"), ("", "10.0.0.2"))
-    ]
+    gone = [reports.EdgeSite(name, "A", ip, "Closed", NOW_S) for name, ip in (("shop", "10.0.0.1"), ("", "10.0.0.2"))]
     hub = replace(ROUTER, departed_leafnodes=gone)
     assert titles(hub, hub) == ["Edge site 10.0.0.2 is disconnected", "Edge site shop is disconnected"]
     back = [Leafnode(name="shop", account="A", ip="10.0.0.9"), Leafnode(name="NEWID", account="A", ip="10.0.0.2")]

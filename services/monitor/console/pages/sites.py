@@ -1,0 +1,172 @@
+"""The page of all edge sites, and the sections that show the state of one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from services.monitor.console.pages.context import Context, time_cell
+from services.monitor.console.pages.layout import Cell, Column, Facts, Page, Section, Table, Tone, Value, link
+from services.shared.problems.formatting import format_bytes, format_count, format_duration
+from services.shared.problems.kinds import KINDS
+from services.shared.problems.site_checks import (
+    WARNING_SHARE,
+    AgedBacklog,
+    Trouble,
+    age_backlogs,
+    merge_sites,
+    rate_site,
+)
+from services.shared.system.reports import EdgeSite, RouterReport, SiteProblem, SiteStatus
+from services.shared.wire.times import SECOND_NS, rfc3339
+
+_STATES: Final[Mapping[Trouble, Cell]] = {
+    Trouble.EXPIRING: Cell("messages near max_age", tone="critical"),
+    Trouble.DISCONNECTED: Cell("disconnected", tone="warning"),
+    Trouble.DISK_LOW: Cell("disk nearly full", tone="warning"),
+    Trouble.UNHEALTHY: Cell("has problems", tone="warning"),
+    Trouble.NONE: Cell("connected", tone="ok"),
+}
+_COLUMNS: Final = (
+    Column("Site", "name"),
+    Column("State", "state"),
+    Column("Since"),
+    Column("Account"),
+    Column("Version"),
+    Column("Disk free", is_number=True),
+    Column("Unsent", is_number=True),
+    Column("Oldest unsent", is_number=True),
+    Column("Problems", is_number=True),
+)
+
+
+class _Rated(NamedTuple):
+    site: EdgeSite
+    trouble: Trouble
+    backlogs: list[AgedBacklog]
+
+
+def _list_routers(context: Context) -> list[RouterReport]:
+    return [server.router for server in context.seen.servers.values() if server.router]
+
+
+def _rate(site: EdgeSite, now_s: float) -> _Rated:
+    return _Rated(site, rate_site(site, now_s), age_backlogs(site, now_s))
+
+
+def _rank(rated: _Rated) -> tuple[float, ...]:
+    """Among equals, the site whose messages expire first is the worst, and then the one with the fullest disk."""
+    status = rated.site.status
+    free = status.disk_free_bytes / status.disk_total_bytes if status and status.disk_total_bytes else 1
+    share = rated.backlogs[0].share if rated.backlogs else 0
+    return -rated.trouble, -share, round(free, 2) if rated.trouble else 0
+
+
+def _time(time_s: float) -> Value:
+    return time_cell(rfc3339(int(time_s) * SECOND_NS)) if time_s > 0 else ""
+
+
+def _state(rated: _Rated) -> Cell:
+    state = _STATES[rated.trouble]
+    is_hidden = rated.trouble == Trouble.EXPIRING and not rated.site.is_connected
+    return Cell(f"disconnected, {state.text}", tone=state.tone) if is_hidden else state
+
+
+def _disk(status: SiteStatus) -> Value:
+    if not status.disk_total_bytes:
+        return ""
+    text = f"{format_bytes(status.disk_free_bytes)} of {format_bytes(status.disk_total_bytes)}"
+    return Cell(text, tone="warning" if status.is_disk_low else "")
+
+
+def _age(site: EdgeSite, aged: AgedBacklog) -> Value:
+    if not aged.age_s:
+        return ""
+    text = f"{'' if site.is_connected else 'up to '}{format_duration(aged.age_s)}"
+    text += f" of {format_duration(aged.backlog.max_age_s)}" if aged.backlog.max_age_s else ""
+    tone: Tone = "critical" if aged.share >= WARNING_SHARE else ""
+    return Cell(text, tone=tone)
+
+
+def _row(context: Context, rated: _Rated) -> list[Value]:
+    site, status = rated.site, rated.site.status
+    figures: list[Value] = ["", "", "", ""]
+    if status is not None:
+        age = _age(site, rated.backlogs[0]) if rated.backlogs else ""
+        figures = [_disk(status), format_count(status.unsent), age, format_count(status.problems_total)]
+    return [
+        Cell(site.label, link("leafnode", name=site.label, account=site.account)),
+        _state(rated),
+        _time(site.since_s),
+        context.account_cell(site.account) if site.account else "",
+        site.version,
+        *figures,
+    ]
+
+
+async def sites(context: Context) -> Page:
+    routers = _list_routers(context)
+    known = merge_sites(routers)
+    expected = {name for router in routers for name in router.expected_leafnodes} - {site.name for site in known}
+    known += [EdgeSite(name, "", "", "it is expected", 0) for name in expected]
+    rated = [_rate(site, context.seen.now_s) for site in known]
+    totals: dict[str, Value] = {
+        "Sites": f"{len(rated):,}",
+        "Disconnected": f"{sum(not site.is_connected for site in known):,}",
+        "Near max_age": f"{sum(each.trouble == Trouble.EXPIRING for each in rated):,}",
+        "Unsent messages": format_count(sum(site.status.unsent for site in known if site.status)),
+    }
+    found = [
+        each
+        for each in rated
+        if context.matches(
+            each.site.label, context.account_name(each.site.account), each.site.version, _state(each).text
+        )
+    ]
+    order = "name" if context.parameters.sort == "name" else "state"
+    found.sort(key=lambda each: (_rank(each) if order == "state" else (), each.site.label, each.site.account))
+    rows = [_row(context, each) for each in context.page_of(found)]
+    paging = context.paging(len(found), "name, state, account or version", sort=order)
+    table = Table("Edge sites", _COLUMNS, rows, "None were found.", paging)
+    return Page("Sites", [Facts("Totals", totals, is_large=True), table])
+
+
+def describe_site(context: Context, *, name: str, account: str) -> list[Section]:
+    """Return the sections about a site's state, or none if no server knows it as a site."""
+    known = (each for each in merge_sites(_list_routers(context)) if (each.label, each.account) == (name, account))
+    if (site := next(known, None)) is None:
+        return []
+    rated, status = _rate(site, context.seen.now_s), site.status
+    facts: dict[str, Value] = {
+        "State": _state(rated),
+        "Connected" if site.is_connected else "Disconnected": _time(site.since_s),
+        "Reason": site.reason,
+        "Version": site.version,
+        "Last status": _time(site.reported_s) if status else "none; nats-server and earlier releases send none",
+    }
+    if status is None:
+        return [Facts("Site", facts)]
+    facts |= {"Disk free": _disk(status), "Unsent messages": f"{status.unsent:,}"}
+    columns = [Column(title, is_number=title != "Stream") for title in ("Stream", "Unsent", "Oldest unsent", "max_age")]
+    backlogs: list[list[Value]] = [
+        [
+            each.backlog.stream,
+            f"{each.backlog.unsent:,}",
+            _age(site, each),
+            format_duration(each.backlog.max_age_s) if each.backlog.max_age_s else "unlimited",
+        ]
+        for each in rated.backlogs
+    ]
+    problems: list[list[Value]] = [[_kind(each), each.title] for each in status.problems]
+    more = status.problems_total - len(problems)
+    problems += [["", f"The site's own console has {more:,} more."]] if more > 0 else []
+    return [
+        Facts("Site", facts),
+        Table("Streams that the hub reads", columns, backlogs, "The site reports none."),
+        Table("Problems at the site", [Column("Kind"), Column("Problem")], problems, "The site reports none."),
+    ]
+
+
+def _kind(problem: SiteProblem) -> Value:
+    kind = KINDS.get(problem.kind)
+    return Cell(problem.kind, link("runbook", name=problem.kind), kind.severity) if kind else problem.kind

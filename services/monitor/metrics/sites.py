@@ -1,0 +1,66 @@
+"""Metrics for the edge sites of a hub."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from prometheus_client.metrics_core import Metric
+
+from services.monitor.metrics.exposition import gauge
+from services.monitor.metrics.object_limit import ObjectLimit
+from services.shared.problems.site_checks import AgedBacklog, Trouble, age_backlogs, merge_sites, rate_site
+from services.shared.system.reports import EdgeSite, RouterReport, SiteStatus
+
+
+class _Row(NamedTuple):
+    labels: Mapping[str, str]
+    site: EdgeSite
+    trouble: Trouble
+
+
+class _Gauge(NamedTuple):
+    name: str
+    help_text: str
+    read: Callable[[SiteStatus, list[AgedBacklog]], float | None]
+
+
+_STATUS_GAUGES: Final = (
+    _Gauge("disk_total_bytes", "Size of a site's disk.", lambda status, _: status.disk_total_bytes or None),
+    _Gauge(
+        "disk_free_bytes",
+        "Free space on a site's disk.",
+        lambda status, _: status.disk_free_bytes if status.disk_total_bytes else None,
+    ),
+    _Gauge("unsent_messages", "Messages that the hub has not fetched from a site.", lambda status, _: status.unsent),
+    _Gauge(
+        "unsent_age_seconds",
+        "Age of a site's oldest unsent message; an upper bound while the site is away.",
+        lambda _, aged: max((each.age_s for each in aged), default=0),
+    ),
+    _Gauge(
+        "unsent_max_age_ratio",
+        "Largest share of a stream's max_age that an unsent message has reached.",
+        lambda _, aged: max((each.share for each in aged), default=0),
+    ),
+    _Gauge("problems", "Problems that a site reports about itself.", lambda status, _: status.problems_total),
+)
+
+
+def collect_site_metrics(router: RouterReport, limit: ObjectLimit, now_s: float) -> Iterator[Metric]:
+    sites = sorted(merge_sites([router]), key=lambda site: site.since_s)
+    rows = [_Row({"account": site.account, "remote": site.label}, site, rate_site(site, now_s)) for site in sites]
+    # Not limited, so that a dashboard can list every site.
+    help_text = "0 if a site is well, 1 own problems, 2 disk nearly full, 3 disconnected, 4 messages near max_age."
+    yield gauge("natsfleet_site_trouble", help_text, [(row.labels, int(row.trouble)) for row in rows])
+    rows = limit.select(rows, lambda row: row.trouble != Trouble.NONE, kind="site").kept
+    versions = [({**row.labels, "version": row.site.version}, 1) for row in rows]
+    yield gauge("natsfleet_site_info", "A site's version; always 1.", versions)
+    changes = [(row.labels, row.site.since_s) for row in rows]
+    yield gauge("natsfleet_site_change_time_seconds", "Unix time at which a site connected or disconnected.", changes)
+    reported = [(row.labels, row.site.status, age_backlogs(row.site, now_s)) for row in rows if row.site.status]
+    for each in _STATUS_GAUGES:
+        values = [
+            (labels, value) for labels, status, aged in reported if (value := each.read(status, aged)) is not None
+        ]
+        yield gauge(f"natsfleet_site_{each.name}", each.help_text, values)
