@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -17,12 +18,20 @@ from services.shared.wire.untrusted_json import InvalidJsonError
 
 BURST_MAX: Final = 100
 """A site may send so many statuses at once, as after a stall of its link, and then one a second."""
+DEPARTED_BYTES_MAX: Final = 16 << 20
+"""Sites choose their names and texts, so their number alone does not keep the `NODEZ` response small."""
 _SERVER_ID: Final = re.compile(r"N[A-Z2-7]{55}")
 
 
 class _Key(NamedTuple):
     name: str
     account: str
+
+
+class _Departure(NamedTuple):
+    site: EdgeSite
+    forgotten_s: float
+    size_bytes: int
 
 
 class _Connection(Struct):
@@ -48,8 +57,9 @@ class Sites:
     def __init__(self, log: Logger) -> None:
         self._log = log
         self._connections: dict[int, _Connection] = {}
-        self._departed: dict[_Key, EdgeSite] = {}
+        self._departed: dict[_Key, _Departure] = {}
         """The oldest first."""
+        self._departed_bytes = 0
         self._has_overflowed = False
 
     def on_connected(self, peer: LeafPeer, *, sends_status: bool) -> None:
@@ -83,22 +93,27 @@ class Sites:
             return
         site = connection.site
         site = replace(site, name=_lasting_name(site.name), reason=reason, since_s=now_s, lost_s=now_s - silent_s)
-        earlier = self._departed.pop(_key(site), None)
+        earlier = self._forget(_key(site))
         if earlier is not None and connection.sends_status and site.status is None:
             # A connection that ends before its first status does not show that anything has been sent.
             site = replace(site, status=earlier.status, reported_s=earlier.reported_s, lost_s=earlier.lost_s)
-        self._departed[_key(site)] = site
-        if len(self._departed) > SITES_MAX:
-            oldest = self._departed.pop(next(iter(self._departed)))
-            if now_s < oldest.forgotten_s and not self._has_overflowed:
+        departure = self._departed[_key(site)] = _Departure(site, site.forgotten_s, len(msgspec.json.encode(site)))
+        self._departed_bytes += departure.size_bytes
+        while len(self._departed) > SITES_MAX or self._departed_bytes > DEPARTED_BYTES_MAX:
+            oldest = self._forget(next(iter(self._departed)))
+            if oldest is not None and now_s < oldest.forgotten_s and not self._has_overflowed:
                 self._has_overflowed = True
-                self._log.warn(
-                    f"More than {SITES_MAX} leafnodes have disconnected; the earliest are no longer reported"
-                )
+                self._log.warn("Too many leafnodes have disconnected; the earliest are no longer reported")
+
+    def _forget(self, key: _Key) -> EdgeSite | None:
+        if (departure := self._departed.pop(key, None)) is None:
+            return None
+        self._departed_bytes -= departure.size_bytes
+        return departure.site
 
     def on_connected_elsewhere(self, *, name: str, account: str, ip: str) -> None:
         """Forget a departure, because another node of the hub now knows more about the site."""
-        self._departed.pop(_Key(_lasting_name(name) or ip, account), None)
+        self._forget(_Key(_lasting_name(name) or ip, account))
 
     @property
     def has_departed(self) -> bool:
@@ -111,4 +126,4 @@ class Sites:
         """Return the sites that have not connected to this node again. They may have connected to another."""
         connected = {(each.site.name, each.site.account) for each in self._connections.values()}
         connected |= {(each.site.ip, each.site.account) for each in self._connections.values()}
-        return [site for key, site in self._departed.items() if key not in connected and now_s < site.forgotten_s]
+        return [each.site for key, each in self._departed.items() if key not in connected and now_s < each.forgotten_s]

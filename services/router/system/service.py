@@ -289,6 +289,7 @@ class SystemService:
                 registry=registry,
                 peers=self.peers,
                 describe_router=self._load_endpoints().describe_node,
+                asks_jetstream=self._has_jetstream,
                 log=self._log,
             )
             self._nursery.start_soon(self._site_reporter.run, name="site status")

@@ -36,7 +36,10 @@ class _Sent(NamedTuple):
 
 
 class SiteReporter:
-    """Reads the reports of the node's roles while a hub is connected. `describe_router` returns that of `NODEZ`."""
+    """Reads the reports of the node's roles while a hub is connected. `describe_router` returns that of `NODEZ`.
+
+    Without a system account, the JetStream role answers no monitoring requests, and `asks_jetstream` is false.
+    """
 
     def __init__(
         self,
@@ -46,6 +49,7 @@ class SiteReporter:
         registry: LeafRegistry,
         peers: PeerRequests,
         describe_router: Callable[[], RouterReport],
+        asks_jetstream: bool,
         log: Logger,
     ) -> None:
         self._name = name
@@ -53,6 +57,7 @@ class SiteReporter:
         self._registry = registry
         self._peers = peers
         self._describe_router = describe_router
+        self._asks_jetstream = asks_jetstream
         self._log = log
         self._hubs: dict[LeafPeer, _Sent | None] = {}
         self._has_new_hub = trio.Event()
@@ -76,7 +81,7 @@ class SiteReporter:
 
     async def _report(self) -> None:
         router = self._describe_router()
-        if router.has_jetstream:
+        if self._asks_jetstream:
             await self._ask_jetstream()
         is_down = self._misses >= DOWN_AFTER_MISSES
         if self._misses and not is_down:

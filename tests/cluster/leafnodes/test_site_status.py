@@ -104,6 +104,31 @@ async def test_backlog_is_reported_and_warned_of_before_it_expires(fleet: Deploy
         assert (await center.state("ALL"))["messages"] >= 4, "the warning has left time to fetch the messages"
 
 
+@pytest.mark.parametrize("retention", ["limits", "workqueue"])
+async def test_only_messages_that_the_source_wants_are_unsent(fleet: Deployment, retention: str) -> None:
+    port = start_single_hub(fleet, fleet.jetstream("hub", "domain: hub"))
+    fleet.start("shop", site_config(fleet, port))
+    hub, source = fleet["hub"], SOURCE | {"filter_subject": "EVENTS.wanted"}
+    async with jetstream_client(fleet["shop"]) as shop:
+        await shop.create_stream("EVENTS", retention=retention)
+        await shop.publish("EVENTS.wanted")
+        await shop.publish("EVENTS.other")
+        async with jetstream_client(hub) as center:
+            await center.api("STREAM.CREATE.ALL", name="ALL", sources=[source])
+
+        async def list_backlogs() -> list[str]:
+            table = (await load_page(hub, "leafnode", name="shop", account="$G")).get("Streams that the hub reads")
+            return column(table, 1) if table else []
+
+        await eventually(list_backlogs, within_s=30)
+        await until_gauge(hub, "unsent_messages", 0)
+        fleet.kill("hub")
+        for _ in range(2):
+            await shop.publish("EVENTS.wanted")
+        fleet.start("hub", listener(port), monitoring=True)
+        await until_gauge(fleet["hub"], "unsent_messages", 2)
+
+
 async def test_idle_site_sends_nothing_more_and_is_warned_of_while_it_is_away(fleet: Deployment) -> None:
     (port,) = free_ports(1)
     pings = (
@@ -152,6 +177,14 @@ async def test_disk_and_own_problems_are_reported(fleet: Deployment, tmp_path: P
             assert problem["cause"] == "It reports: Node shop has rejected a reload."
         finally:
             fleet.kill("shop")
+
+
+@pytest.mark.parametrize("has_jetstream", [False, True], ids=["no JetStream", "no system account"])
+async def test_site_without_a_report_of_its_store_is_well(fleet: Deployment, has_jetstream: bool) -> None:
+    more = f"no_system_account: true\n{fleet.jetstream('shop')}" if has_jetstream else ""
+    fleet.start("shop", f"{remote(f'127.0.0.1:{start_single_hub(fleet)}')}\n{more}")
+    await until_gauge(fleet["hub"], "problems", 0)
+    assert await read_gauge(fleet["hub"], "trouble") == 0
 
 
 async def test_nats_server_site_appears_with_what_its_connection_tells(fleet: Deployment) -> None:

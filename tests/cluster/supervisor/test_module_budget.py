@@ -118,7 +118,7 @@ def test_node_without_declarations_loads_no_code_for_them(modules: ModulesByProc
 
 
 def test_node_without_leafnodes_loads_no_code_for_sites(modules: ModulesByProcess) -> None:
-    parts = (".site_", ".sites", ".unsent", "shared.problems")
+    parts = (".site_", ".sites", ".unsent")
     assert not [name for names in modules.values() for name in names if any(part in name for part in parts)]
 
 

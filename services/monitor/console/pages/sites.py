@@ -79,6 +79,13 @@ def _disk(status: SiteStatus) -> Value:
     return Cell(text, tone="warning" if status.is_disk_low else "")
 
 
+def _unsent(site: EdgeSite, count: int) -> str:
+    """A site that is away may have stored more since its last status."""
+    if site.is_connected:
+        return f"{count:,}"
+    return f"at least {count:,}" if count else "unknown"
+
+
 def _age(site: EdgeSite, aged: AgedBacklog) -> Value:
     if not aged.age_s:
         return ""
@@ -93,7 +100,7 @@ def _row(context: Context, rated: _Rated) -> list[Value]:
     figures: list[Value] = ["", "", "", ""]
     if status is not None:
         age = _age(site, rated.backlogs[0]) if rated.backlogs else ""
-        figures = [_disk(status), format_count(status.unsent), age, format_count(status.problems_total)]
+        figures = [_disk(status), _unsent(site, status.unsent), age, format_count(status.problems_total)]
     return [
         Cell(site.label, link("leafnode", name=site.label, account=site.account)),
         _state(rated),
@@ -146,12 +153,12 @@ def describe_site(context: Context, *, name: str, account: str) -> list[Section]
     }
     if status is None:
         return [Facts("Site", facts)]
-    facts |= {"Disk free": _disk(status), "Unsent messages": f"{status.unsent:,}"}
+    facts |= {"Disk free": _disk(status), "Unsent messages": _unsent(site, status.unsent)}
     columns = [Column(title, is_number=title != "Stream") for title in ("Stream", "Unsent", "Oldest unsent", "max_age")]
     backlogs: list[list[Value]] = [
         [
             each.backlog.stream,
-            f"{each.backlog.unsent:,}",
+            _unsent(site, each.backlog.unsent),
             _age(site, each),
             format_duration(each.backlog.max_age_s) if each.backlog.max_age_s else "unlimited",
         ]

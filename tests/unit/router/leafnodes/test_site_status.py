@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from services.router.leafnodes.registry import LeafPeer
 from services.router.leafnodes.site_status import REPEAT_S, encode_status, is_due, parse_status
-from services.router.leafnodes.sites import Sites
+from services.router.leafnodes.sites import DEPARTED_BYTES_MAX, Sites
 from services.shared.problems.site_checks import check_sites
 from services.shared.problems.site_status import build_status
 from services.shared.system import reports
@@ -129,6 +129,15 @@ def test_departures_are_limited_and_the_log_says_so_once():
         visit(sites, None, name=f"s{number}")
     departed = sites.list_departed(NOW_S)
     assert (len(departed), departed[0].name, len(log.lines)) == (reports.SITES_MAX, "s2", 1)
+
+
+def test_long_names_do_not_make_the_departures_large():
+    sites = Sites(log := RecordingLog())
+    for number in range(1000):
+        visit(sites, None, name=f"{number:032768}")
+    names = [site.name for site in sites.list_departed(NOW_S)]
+    assert 0.9 * DEPARTED_BYTES_MAX < sum(map(len, names)) <= DEPARTED_BYTES_MAX
+    assert names[-1].endswith("0999") and len(log.lines) == 1
 
 
 def test_hub_learns_only_of_its_own_account_and_of_the_most_urgent_streams():
