@@ -20,8 +20,8 @@ from services.monitor.metrics.object_limit import CountedKind, ObjectLimit
 from services.monitor.metrics.problems import collect_problem_metrics
 from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s
 from services.monitor.metrics.streams import collect_stream_metrics
-from services.monitor.problems.harm_checks import NodeReports, check_nodes
 from services.shared.config.options.node import METRICS_OBJECTS_MAX
+from services.shared.problems.harm_checks import NodeReports, check_nodes
 from services.shared.process.node_usage import RoleUsage
 from services.shared.system.reports import JetStreamReport, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
@@ -63,6 +63,10 @@ def collect_metrics(
     if router:
         metrics += collect_router_metrics(router, limit, now_s)
         internal_errors = {**router.internal_errors, **internal_errors}
+    if router and router.has_sites:
+        from services.monitor.metrics.sites import collect_site_metrics  # Lazy import: only a hub needs it.
+
+        metrics += collect_site_metrics(router, limit, now_s)
     if jetstream:
         metrics += collect_replication_metrics(jetstream, limit)
     durables = [

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar, get_args
 
-from services.monitor.problems.kinds import Problem
+from services.shared.problems.kinds import Problem
 
 T = TypeVar("T")
 
-CountedKind: TypeAlias = Literal["account", "route", "gateway", "leafnode", "stream", "consumer"]
+CountedKind: TypeAlias = Literal["account", "route", "gateway", "leafnode", "site", "stream", "consumer"]
 
 
 class Selection(NamedTuple, Generic[T]):

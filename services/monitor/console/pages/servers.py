@@ -27,11 +27,11 @@ from services.monitor.console.pages.layout import (
     link,
 )
 from services.monitor.console.pages.streams import replica_table
-from services.monitor.formatting import format_bytes, format_count
-from services.monitor.problems.harm_checks import NodeReports
 from services.monitor.problems.observation import Server
 from services.monitor.system.client import ServerRef
 from services.monitor.system.views import Leafz, Statistics
+from services.shared.problems.formatting import format_bytes, format_count
+from services.shared.problems.harm_checks import NodeReports
 from services.shared.system.reports import JetStreamReport, Process
 from services.shared.wire.times import SECOND_NS, rfc3339
 
@@ -112,7 +112,11 @@ def build_topology(context: Context, leafz: Mapping[ServerRef, Leafz]) -> Topolo
         [*((Cell(name, link("gateway", name=name), "ok"), "gateway") for name in gateways), *above], "gateways"
     )
     picture.add_ring([Cell(name, link("server", server=name), server_tone(context, name)) for name in names])
-    below = [leafnode(name, account, "ok") for (is_hub, name), account in sorted(accounts.items()) if not is_hub]
+    below = [
+        leafnode(name, account, "ok")
+        for (is_hub, name), account in sorted(accounts.items())
+        if not is_hub and name not in gone
+    ]
     picture.add_row([*(leafnode(name, account, "warning") for name, account in gone.items()), *below], "leafnodes")
     links = [(name, "leafnode", leaf.name) for name, leaf in leaves]
     for name, each in statistics.items():
