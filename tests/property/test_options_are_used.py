@@ -54,6 +54,8 @@ USED_DURING_LOAD = {
     "AuthorizationOptions.permissions": "filled into the users that have none of their own",
     "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
     "FleetOptions.expected_leafnodes": "acts on monitoring alone: which absence is a problem",
+    "FleetOptions.streams": "part of `declarations`",
+    "FleetOptions.buckets": "as above",
     "AccountClaims.issued_s": "acts on monitoring alone: when the expiry becomes a problem",
     "Options.tls_from_flags": "refuses a reload",
 }

@@ -6,6 +6,7 @@ from services.shared.engine.handover import Admission, ConnectOptions
 from services.shared.engine.native import Imports
 from services.shared.engine.rule_specs import ServiceImportSpec
 from tests.kit.config_files import options
+from tests.kit.eventually import eventually_blocking
 from tests.kit.growth import Meter, assert_linear
 from tests.kit.stepped_engine import SteppedEngine
 
@@ -62,6 +63,8 @@ def test_cost_is_linear_in_imports_with_pending_requests() -> None:
         changes = {1: service_imports(subjects)}
         engine.install_imports(changes)
         engine.feed(connect(engine, 1), b"".join(b"PUB %b reply 0\r\n\r\n" % subject for subject in subjects))
+        # The engine may take further turns to read so many requests.
+        eventually_blocking(lambda: len(engine.pending_requests(EXPORTER, at_most=count)) == count)
         meter.run("install", lambda: (engine.install_imports(changes), engine.settle()))
         assert len(engine.pending_requests(EXPORTER, at_most=count)) == count
 
