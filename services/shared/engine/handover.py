@@ -109,6 +109,8 @@ class LeafnodeInfo(Struct, frozen=True):
     """Cluster name, or empty."""
     isolated: bool = False
     """Do not advertise the interest of other leafnodes to this server."""
+    site: bytes = b""
+    """Name of the enrolled site, one subject token, or empty. Set only on the hub's side of the connection."""
 
 
 class OriginSupport(Struct, frozen=True):

@@ -51,6 +51,8 @@ pub struct LeafnodeInfo {
     pub cluster: Box<[u8]>,
     /// Do not advertise the interest of other leafnodes to this server.
     pub isolated: bool,
+    /// Name of the enrolled site, one subject token, or empty. Set only on the hub's side of the connection.
+    pub site: Box<[u8]>,
 }
 
 /// A route peer's support for leafnode origin clusters in protocol lines.

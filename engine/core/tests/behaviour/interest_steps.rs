@@ -76,7 +76,7 @@ impl Server {
         let origin_support =
             OriginSupport { clustered: knows_origins, unclustered: knows_origins, on_unsubscribe: knows_origins };
         let cluster: &[u8] = if at == LEAFNODE || at == CONNECTIONS.len() - 1 { b"site" } else { b"" };
-        let leaf = LeafnodeInfo { cluster: cluster.into(), isolated: at == LEAFNODE + 1 };
+        let leaf = LeafnodeInfo { cluster: cluster.into(), isolated: at == LEAFNODE + 1, ..Default::default() };
         let options =
             ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: true };
         let (cid, payload_max) = (at as u64 + 1, 1 << 20);

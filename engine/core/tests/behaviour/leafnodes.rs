@@ -37,7 +37,7 @@ fn cluster_of(server: usize, clusters: bool) -> LeafnodeInfo {
         _ if clusters => format!("c{server}"),
         _ => String::new(),
     };
-    LeafnodeInfo { cluster: name.into_bytes().into(), isolated: false }
+    LeafnodeInfo { cluster: name.into_bytes().into(), ..Default::default() }
 }
 
 struct Server {
