@@ -2,12 +2,15 @@
 
 use std::io::Write;
 
+use natsfleet_core::protocol::hold::held_consumer;
 use natsfleet_core::subjects::reserved::REQUEUE;
 
 use crate::encoding::times::parse_duration;
 
 /// Smaller timestamps, which are before 2001, are placeholders in an ack subject that a client has built itself.
 const TIME_NS_MIN: i64 = 1_000_000_000_000_000_000;
+/// The tokens after `$JS.ACK.` in an ack subject with domain and account.
+const LONG_TOKENS_MIN: usize = 9;
 
 /// The delivery that an ack subject identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,12 +30,35 @@ impl<'a> AckSubject<'a> {
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
         let rest = subject.strip_prefix(b"$JS.ACK.")?;
         let count = rest.split(|&byte| byte == b'.').count();
-        let mut tokens = rest.split(|&byte| byte == b'.').skip(if count >= 9 { 3 } else { 1 });
+        let mut tokens = rest.split(|&byte| byte == b'.').skip(if count >= LONG_TOKENS_MIN { 3 } else { 1 });
         let consumer = tokens.next()?;
         let mut number = || std::str::from_utf8(tokens.next()?).ok()?.parse().ok();
         let (deliveries, seq, consumer_seq) = (number()?, number()?, number()?);
         let time_ns = number().and_then(|time: u64| time.try_into().ok()).filter(|&time| time >= TIME_NS_MIN);
         Some(Self { consumer, seq, consumer_seq, deliveries, time_ns: time_ns.unwrap_or(0) })
+    }
+}
+
+/// The tokens of an ack or hold subject that name the consumer's stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct AckAddress<'a> {
+    /// The domain and the account hash, in the long form.
+    pub(super) qualifiers: Option<(&'a [u8], &'a [u8])>,
+    pub(super) stream: &'a [u8],
+}
+
+impl<'a> AckAddress<'a> {
+    /// Returns `None` for a hold subject whose last name is not in the place of a consumer.
+    pub(super) fn parse(subject: &'a [u8]) -> Option<Self> {
+        let mut tokens = subject.strip_prefix(b"$JS.ACK.")?.split(|&byte| byte == b'.');
+        let is_long = match (held_consumer(subject).is_some(), tokens.clone().count()) {
+            (true, 3) => false,
+            (true, 5) => true,
+            (true, _) => return None,
+            (false, count) => count >= LONG_TOKENS_MIN,
+        };
+        let qualifiers = if is_long { Some((tokens.next()?, tokens.next()?)) } else { None };
+        Some(Self { qualifiers, stream: tokens.next()? })
     }
 }
 

@@ -4,10 +4,11 @@ use natsfleet_core::protocol::hold::{held_consumer, HoldMessage};
 use natsfleet_core::subjects::permissions::ReadScope;
 use natsfleet_core::subjects::reserved::WITHHELD;
 
-use super::ack::AckSubject;
+use super::ack::{AckAddress, AckSubject};
 use super::pull::meets_api_level;
 use super::takeover::NO_CONSUMER;
 use super::{status, ConsumerContext, Consumers};
+use crate::api::StreamSetup;
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
 use crate::store::BlockStorage;
@@ -18,6 +19,9 @@ impl Consumers {
         message: &InboundMessage<'_>,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
+        if !self.is_addressed(message.subject, ctx.setup) {
+            return;
+        }
         let Some(ack) = AckSubject::parse(message.subject) else { return self.handle_hold(message, ctx) };
         let Some(consumer) = self.by_name(ack.consumer) else { return };
         let number = consumer.number;
@@ -28,6 +32,16 @@ impl Consumers {
             consumer.handle_undelivered(delivered, ctx.now_ns);
         }
         self.wake(number);
+    }
+
+    /// Whether an ack or hold is for this stream. The subscription `$JS.ACK.<stream>.<consumer>.>` also matches the long
+    /// form if its domain is the name of the stream, and a right to that subject must not extend to other consumers.
+    fn is_addressed(&mut self, subject: &[u8], setup: &StreamSetup) -> bool {
+        let name = setup.name.as_bytes();
+        let Some(address) = AckAddress::parse(subject).filter(|address| address.stream == name) else { return false };
+        let Some((_, account)) = address.qualifiers.filter(|&(domain, _)| domain == name) else { return true };
+        let own_domain = if setup.domain.is_empty() { "_" } else { &setup.domain };
+        own_domain == setup.name && self.by_name(account).is_none()
     }
 
     #[cold]

@@ -9,6 +9,7 @@ mod consumers;
 mod dead_letters;
 mod displaced_blocks;
 mod early_commands;
+mod foreign_feedback;
 mod holds;
 mod key_order;
 mod long_reads;
