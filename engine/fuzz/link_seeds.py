@@ -7,6 +7,8 @@ from typing import Final
 ROUTE, PINNED_ROUTE, GATEWAY_IN, GATEWAY_OUT, LEAFNODE, HUB, CLIENT, IMPORTER = range(8)
 RAW, MESSAGE, HEADER_MESSAGE, WAIT, CONTROL, RECONNECT = (action << 3 for action in (0, 2, 3, 5, 6, 7))
 OPTIONS: Final = {"plain": 0x00, "restricted": 0x8F, "natsfleet": 0xF0}
+SITE_OPTIONS: Final = 0xE2
+"""Makes the leafnode the enrolled site `s`."""
 CHUNK: Final = 2
 LONG: Final = b"\xfe\xc8"
 """Stands for 800 letters."""
@@ -21,7 +23,7 @@ def link_seeds() -> dict[str, bytes]:
         f"{name}-{variant}": bytes([options, CHUNK]) + _interest() + steps
         for name, steps in _dialogues().items()
         for variant, options in OPTIONS.items()
-    }
+    } | {"site": bytes([SITE_OPTIONS, CHUNK]) + _interest() + _site_dialogue()}
 
 
 def _step(selector: int, text: bytes = b"") -> bytes:
@@ -50,6 +52,20 @@ def _messages(peer: int, plain: bytes, with_headers: bytes) -> bytes:
         + _step(peer | HEADER_MESSAGE, with_headers + b"$JS.API.INFO r\n" + REQUEST)
         + _step(peer | MESSAGE, plain + b"_GR_.clustA.routed.r\nx")
         + _step(CLIENT | MESSAGE, b"PUB r\nx")
+    )
+
+
+def _site_dialogue() -> bytes:
+    stalled = b"NATS/1.0 100\r\nNats-Consumer-Stalled: $JS.FC.s.h.S.c.1\r\n\r\n"
+    return (
+        _messages(LEAFNODE, b"LMSG ", b"HMSG ")
+        + _messages(ROUTE, b"RMSG A ", b"HMSG A ")
+        + _step(LEAFNODE | MESSAGE, b"LMSG $EDGE.s.hub.r r\nx")
+        + _step(CLIENT | MESSAGE, b"PUB $EDGE.s.reply.r r\nx")
+        + _step(LEAFNODE | MESSAGE, b"LMSG $EDGE.s.up.a $JS.ACK.s.h.S.c.1.1.1.1.0@a\nx")
+        + _step(LEAFNODE | HEADER_MESSAGE, b"HMSG $EDGE.s.up.a\n" + stalled)
+        + _step(LEAFNODE, b"LS+ *.* q 2\r\nLS+ > q 1\r\nLS- >\r\nLS- *.* q\r\n")
+        + _step(LEAFNODE | RECONNECT)
     )
 
 

@@ -83,9 +83,11 @@ impl Options {
     const NATSFLEET: u8 = 32;
     const LEAF_CONNECTS: u8 = 64;
     const IMPORTS: u8 = 128;
+    /// The leafnode is an enrolled site.
+    const SITE: u8 = Self::PERMISSIONS | Self::NATSFLEET;
 
-    fn has(self, flag: u8) -> bool {
-        self.0 & flag != 0
+    fn has(self, flags: u8) -> bool {
+        self.0 & flags == flags
     }
 }
 
@@ -128,6 +130,17 @@ fn permissions() -> Option<Arc<Permissions>> {
         subscribe_allow: None,
         subscribe_deny: vec![b"a.denied".into(), b"c q".into()],
         responses: Some(ResponseSpec { max_msgs: 1, expires_ns: 1_000_000_000 }),
+    };
+    Some(Arc::new(Permissions::compile(&spec).expect("the permissions are valid")))
+}
+
+fn site_permissions() -> Option<Arc<Permissions>> {
+    let list = |entries: &[&str]| Some(entries.iter().map(|entry| entry.as_bytes().to_vec()).collect());
+    let spec = PermissionsSpec {
+        publish_allow: list(&["$EDGE.s.up.>", "*", "a.>", "m.*", "$JS.API.>"]),
+        subscribe_allow: list(&["$EDGE.s.reply.>", "$JS.ACK.s.>", "$JS.FC.s.>", "*", "a.>", "*.b"]),
+        responses: Some(ResponseSpec { max_msgs: -1, expires_ns: 1_000_000_000 }),
+        ..PermissionsSpec::default()
     };
     Some(Arc::new(Permissions::compile(&spec).expect("the permissions are valid")))
 }
@@ -207,19 +220,21 @@ impl Server {
         let remote =
             RemoteServer { traces: origins, identifies_requesters: has(Options::NATSFLEET), ..RemoteServer::default() };
         let cluster: &[u8] = if kind == ConnKind::LeafSpoke { b"K" } else { b"" };
+        let is_site = kind == ConnKind::LeafSpoke && has(Options::SITE);
+        let site: &[u8] = if is_site { b"s" } else { b"" };
         let peer_hash: &[u8] = if kind == ConnKind::Route { b"routed" } else { b"clustB" };
         Admission {
             cid,
             kind,
             account,
             options: ConnectOptions { verbose: false, pedantic: false, echo: true, headers, no_responders: headers },
-            permissions: is_restricted.then(permissions).flatten(),
+            permissions: if is_site { site_permissions() } else { is_restricted.then(permissions).flatten() },
             payload_max: 4096,
             subs_max: 24,
             ping_interval_ns: if is_remote { 5_000_000_000 } else { 0 },
             route_accounts: if index == PINNED_ROUTE { RouteAccounts::Pinned } else { RouteAccounts::Pooled(0) },
             remote: is_remote.then(|| remote.into()),
-            leaf: LeafnodeInfo { cluster: cluster.into(), ..Default::default() },
+            leaf: LeafnodeInfo { cluster: cluster.into(), isolated: false, site: site.into() },
             origin_support: OriginSupport { clustered: origins, on_unsubscribe: origins, unclustered: origins },
             peer_hash: peer_hash.into(),
             interest_only: has(Options::INTEREST_ONLY),

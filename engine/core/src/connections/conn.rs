@@ -10,7 +10,7 @@ use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
 use crate::connections::unanswered::Unanswered;
 use crate::connections::violations::Violations;
-use crate::connections::LinkDelay;
+use crate::connections::{LinkDelay, SiteInterest};
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
@@ -20,6 +20,7 @@ use crate::protocol::server::Dialect;
 use crate::protocol::{ConnKind, Message, ReplyMap};
 use crate::rates::{Pace, RateLimit};
 use crate::subjects::permissions::ReplyGrants;
+use crate::subjects::site::SiteName;
 use crate::transport::outbuf::OutBuf;
 use crate::transport::write_deadline::WriteBatch;
 
@@ -30,6 +31,8 @@ pub(crate) struct LeafnodeState {
     pub cluster: u32,
     /// Like `cluster`, but a hub without a cluster has an ID of its own.
     pub site: u32,
+    /// Empty unless the peer is an enrolled site.
+    pub site_interest: SiteInterest,
 }
 
 /// The message trace that the other end of a role link announced last.
@@ -189,6 +192,17 @@ impl Conn {
     /// Like `cluster`, but tells hubs without a cluster apart.
     pub(crate) fn site(&self) -> u32 {
         self.leaf.as_ref().map_or(0, |leaf| leaf.site)
+    }
+
+    /// Whether the peer is an enrolled site.
+    #[inline]
+    pub(crate) fn is_enrolled_site(&self) -> bool {
+        self.kind == ConnKind::LeafSpoke && !self.admission.leaf.site.is_empty()
+    }
+
+    /// Returns the name of an enrolled site.
+    pub(crate) fn site_name(&self) -> SiteName<'_> {
+        SiteName(&self.admission.leaf.site)
     }
 
     /// Returns true once CONNECT has been accepted, or if none is required.

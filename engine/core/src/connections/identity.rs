@@ -26,14 +26,17 @@ impl Conn {
         serde_json::from_slice(json).unwrap_or_default()
     }
 
+    /// An enrolled site may not publish to a trace destination.
     pub(crate) fn supports_tracing(&self) -> bool {
-        self.admission.options.headers && self.admission.remote.as_ref().is_some_and(|remote| remote.traces)
+        self.admission.options.headers
+            && !self.is_enrolled_site()
+            && self.admission.remote.as_ref().is_some_and(|remote| remote.traces)
     }
 
     /// Whether API requests on this connection carry the requester's identity.
     pub(crate) fn identifies_requesters(&self) -> bool {
         let is_trusted = self.admission.remote.as_ref().is_some_and(|remote| remote.identifies_requesters);
-        self.kind.is_role_link() || (is_trusted && self.admission.options.headers)
+        self.kind.is_role_link() || (is_trusted && self.admission.options.headers && !self.is_enrolled_site())
     }
 
     pub(crate) fn traced(&self, error: &str) -> TracedConn {

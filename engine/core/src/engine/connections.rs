@@ -50,6 +50,7 @@ impl Engine {
     fn attach_leafnode(&mut self, slot: u32) {
         self.leafnodes.attach(&mut self.conns, &self.accounts, &mut self.rng, slot);
         self.start_interest_job(Job::AdvertiseToLeafnode { slot, part: 0 });
+        self.subscribe_to_site_replies(slot);
     }
 
     /// Stops sending interest to a leafnode, and the rest of all interest to any server.
@@ -125,9 +126,13 @@ impl Engine {
     }
 
     /// Replaces a connection's permissions after a reload. Removes subscriptions that are no longer allowed, sends the
-    /// client `-ERR` for each, and returns their descriptions for logging.
+    /// client `-ERR` for each, and returns their descriptions for logging. An enrolled site is disconnected if its
+    /// subjects change.
     pub fn set_permissions(&mut self, cid: u64, permissions: Option<Arc<Permissions>>) -> Vec<String> {
         let Some(slot) = self.conns.slot_of(cid) else { return Vec::new() };
+        if self.close_site_if_changed(slot, permissions.as_deref()) {
+            return Vec::new();
+        }
         let Some(conn) = self.conns.get_mut(slot) else { return Vec::new() };
         let before = std::mem::replace(&mut conn.admission.permissions, permissions);
         conn.last_match = Default::default();

@@ -4,7 +4,7 @@
 //! through mappings and imports like a client's. Only the queue groups listed in a message receive it.
 //!
 //! Publish permissions govern inbound messages and subscribe permissions govern outbound ones. A leafnode that violates
-//! them is closed; a denied message from a hub is only dropped.
+//! them is closed; a denied message from a hub is only dropped. [Enrolled sites](super::sites) have stricter rules.
 
 use crate::cluster::LOOP_PREFIX;
 use crate::engine::Engine;
@@ -46,7 +46,7 @@ impl Engine {
         true
     }
 
-    fn close_for_violation(&mut self, slot: u32, kind: Violation, subject: &[u8], text: &[u8]) {
+    pub(super) fn close_for_violation(&mut self, slot: u32, kind: Violation, subject: &[u8], text: &[u8]) {
         self.conns.report_violation(slot, kind, subject);
         let text = String::from_utf8_lossy(text).into_owned();
         self.close_now(slot, CloseReason::ProtocolViolation, Some(&text), "");
@@ -71,24 +71,43 @@ impl Engine {
 
     /// Publishes a message received from a leafnode or hub.
     pub(super) fn publish_from_leafnode(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
+        self.count_from_leafnode(slot, p.body.len() as u64);
+        if self.check_leafnode_publish(slot, p.subject, now_ns) {
+            self.deliver_from_leafnode(slot, p, false, buffer, now_ns);
+        } else if let Some(tracing) = &mut self.tracing {
+            tracing.record_denial(p.subject);
+        }
+    }
+
+    #[inline]
+    pub(super) fn count_from_leafnode(&mut self, slot: u32, bytes: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let bytes = p.body.len() as u64;
         conn.traffic.in_msgs += 1;
         conn.traffic.in_bytes += bytes;
-        let (account_id, from_cid, from_kind, cluster) =
-            (conn.admission.account, conn.admission.cid, conn.kind, conn.site());
+        let (account_id, from_kind) = (conn.admission.account, conn.kind);
         self.conns.count_received_from_server(1, bytes);
         let Some(account) = self.accounts.get_mut(account_id) else { return };
         account.traffic.in_msgs += 1;
         account.traffic.in_bytes += bytes;
         account.server_traffic.count_received(from_kind, bytes);
+    }
+
+    /// Maps and delivers a permitted message. `is_site_response` says that an enrolled site has sent it under another
+    /// subject, because it responds to a request.
+    #[inline]
+    pub(super) fn deliver_from_leafnode(
+        &mut self,
+        slot: u32,
+        p: &RoutedMessage<'_>,
+        is_site_response: bool,
+        buffer: &[u8],
+        now_ns: u64,
+    ) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let (account_id, from_cid, from_kind, cluster) =
+            (conn.admission.account, conn.admission.cid, conn.kind, conn.site());
+        let Some(account) = self.accounts.get(account_id) else { return };
         let mappings = account.mappings.clone().filter(|mappings| mappings.matches(p.subject));
-        if !self.check_leafnode_publish(slot, p.subject, now_ns) {
-            if let Some(tracing) = &mut self.tracing {
-                tracing.record_denial(p.subject);
-            }
-            return;
-        }
         let mut mapped = Vec::new();
         let (roll, rng) = (self.rng.below(100), &mut self.rng);
         let subject = match mappings.map(|m| m.apply(p.subject, roll, &mut |bound| rng.below(bound), &mut mapped)) {
@@ -109,10 +128,10 @@ impl Engine {
             from_cid,
             cluster,
             // The sender's queue group list does not apply to a mapped subject.
-            queue_filter: if mapped.is_empty() { Some(p.queues) } else { None },
+            queue_filter: if mapped.is_empty() && !is_site_response { Some(p.queues) } else { None },
             // The sender keeps stream output off API subjects, but local mappings and imports could still rewrite it to
-            // one.
-            is_stream_output: may_be_stream_output(p.reply) && !is_api(p.subject),
+            // one. A site's response is never an API request, whatever reply subject the requester has chosen.
+            is_stream_output: is_site_response || (may_be_stream_output(p.reply) && !is_api(p.subject)),
             subject,
             now_ns,
             ..Message::from_routed(slot, from_kind, account_id, p, buffer, &mut scratch)

@@ -36,6 +36,7 @@ mod remote_interest;
 mod restricted_reads;
 mod server_input;
 mod service_imports;
+mod sites;
 mod streams;
 mod subscribe;
 mod timers;

@@ -179,7 +179,7 @@ impl Engine {
         }
     }
 
-    fn close_for_max_subs(&mut self, slot: u32) {
+    pub(super) fn close_for_max_subs(&mut self, slot: u32) {
         let text = errors::MAXIMUM_SUBSCRIPTIONS_EXCEEDED;
         self.close_now(slot, CloseReason::MaximumSubscriptionsExceeded, Some(text), text);
     }

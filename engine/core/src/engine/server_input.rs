@@ -89,6 +89,7 @@ impl Engine {
             Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
             Frame::Message(message) => {
                 match kind {
+                    _ if conn.is_enrolled_site() => self.publish_from_site(slot, &message, buffer, now_ns),
                     _ if may_be_traced(conn, &message) => {
                         self.publish_traced_from_server(slot, &message, buffer, now_ns)
                     }
@@ -132,6 +133,14 @@ impl Engine {
                 if kind.is_gateway() =>
             {
                 self.handle_gateway_interest(slot, kind, frame);
+                self.charge_fanout(slot);
+            }
+            Frame::Subscribe { subject, queue, .. } if conn.is_enrolled_site() => {
+                self.handle_site_sub(slot, subject, queue);
+                self.charge_fanout(slot);
+            }
+            Frame::Unsubscribe { subject, queue, .. } if conn.is_enrolled_site() => {
+                self.set_site_interest(slot, subject, queue, 0);
                 self.charge_fanout(slot);
             }
             Frame::Subscribe { origin, account, subject, queue } => {

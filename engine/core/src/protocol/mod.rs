@@ -12,6 +12,7 @@ mod message;
 pub(crate) mod quote;
 pub mod requester_header;
 pub mod server;
+pub(crate) mod site_headers;
 pub mod trace_headers;
 
 pub use conn_kind::ConnKind;

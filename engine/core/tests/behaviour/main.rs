@@ -16,6 +16,7 @@ mod route_pool;
 mod route_reload;
 mod routes;
 mod s2;
+mod sites;
 mod slow_consumers;
 mod violations;
 mod websocket;

@@ -3,6 +3,7 @@
 //! An account with such connections has one table of its interest by [source](super::sources), which they all share.
 //! A connection is notified of the first and last subscription that it gets on a subject, and of queue weight changes.
 //! It also gets mapping sources, service imports, the loop detection subject and, with gateways, `_GR_.>`.
+//! An enrolled site gets only the loop detection subject and what overlaps its publish allow list.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +12,7 @@ use crate::cluster::interest::{
     interest_key, propagates_to_exporters, push_interest, send_lines, split_interest, InterestOwner, InterestRef,
     SubRef,
 };
+use crate::cluster::leafnodes::receivers::{is_shown_to_site, Receivers};
 use crate::cluster::leafnodes::sources::{Receiver, Source, Sources};
 use crate::cluster::leafnodes::{AccountLeafnodes, Leafnodes, LOOP_PREFIX};
 use crate::collections::budget::Budget;
@@ -22,6 +24,8 @@ use crate::subjects::permissions::Permissions;
 
 /// So many connections get each change at once. For more, the writes would cost far more than the change.
 const FEW_CONNECTIONS: usize = 16;
+/// Comparing a subject with a site's allow list costs about as much as queueing a line for this many connections.
+const SITE_FANOUT: usize = 8;
 
 /// The interest of an account that has leafnode connections.
 #[derive(Debug)]
@@ -32,34 +36,47 @@ pub(crate) struct LeafnodeInterest {
     counted_below: u32,
     /// The subjects that count without a subscription.
     implicit: BTreeSet<Box<[u8]>>,
+    pub(super) receivers: Receivers,
 }
 
 impl LeafnodeInterest {
     pub(super) fn new(seed: u64) -> Self {
-        Self { sources: SplitMap::with_hasher(seeded_state(seed)), counted_below: 0, implicit: BTreeSet::new() }
+        Self {
+            sources: SplitMap::with_hasher(seeded_state(seed)),
+            counted_below: 0,
+            implicit: BTreeSet::new(),
+            receivers: Receivers::default(),
+        }
     }
 
     fn is_complete(&self) -> bool {
         self.counted_below == u32::MAX
     }
 
-    /// Changes a count, and notifies those of `slots` for which that makes a difference.
-    fn adjust(&mut self, conns: &mut Connections, slots: &[u32], source: Source, key: &[u8], delta: i64) {
-        let slots = if self.is_complete() { slots } else { &[] };
+    /// Changes a count, and notifies the connections for which that makes a difference. Returns the fanout: the work for
+    /// the connections besides the first.
+    fn adjust(&mut self, conns: &mut Connections, source: Source, key: &[u8], delta: i64) -> usize {
+        let (subject, queue) = split_interest(key);
+        let (ordinary, mut sites) = match self.is_complete() {
+            true => (self.receivers.ordinary(), self.receivers.candidate_sites(subject)),
+            false => (&[][..], Vec::new()),
+        };
+        let fanout = (ordinary.len() + sites.len() * SITE_FANOUT).saturating_sub(1);
+        sites.retain(|&slot| conns.get(slot).is_some_and(|conn| is_shown_to_site(conn, subject)));
         if !self.sources.contains_key(key) {
             self.sources.insert(key.into(), Sources::NONE);
         }
-        let Some(sources) = self.sources.get_mut(key) else { return };
+        let Some(sources) = self.sources.get_mut(key) else { return fanout };
         let delta = sources.adjust(source, delta);
-        let (totals, is_queue, mut line) = (sources.totals(), split_interest(key).1.is_some(), Vec::new());
-        for &slot in slots.iter().filter(|_| delta != 0) {
+        let (totals, is_queue, mut line) = (sources.totals(), queue.is_some(), Vec::new());
+        for &slot in ordinary.iter().chain(&sites).filter(|_| delta != 0) {
             let Some(conn) = conns.get(slot) else { continue };
             let receiver = Receiver::new(slot, conn);
             let Some(weight) = receiver.gets(source).then(|| totals.weight_for(receiver)) else { continue };
             if (is_queue || weight == 0 || weight as i64 == delta) && permits_interest(hub_permissions(conn), key) {
                 line.clear();
                 push_line(&mut line, key, weight);
-                match slots.len() > FEW_CONNECTIONS {
+                match ordinary.len() + sites.len() > FEW_CONNECTIONS {
                     true => conns.send_interest_soon(slot, &line),
                     false => conns.send_interest(slot, &line),
                 }
@@ -68,6 +85,7 @@ impl LeafnodeInterest {
         if sources.is_empty() {
             self.sources.remove(key);
         }
+        fanout
     }
 
     /// Continues to count the subscriptions that existed before the account's first connection.
@@ -96,7 +114,7 @@ impl LeafnodeInterest {
             for (owner, subject) in own.into_iter().chain(imported.map(|(_, it)| (owner.in_exporter(), &it[..]))) {
                 let queue = sub.queue.as_deref();
                 if let Some(source) = Source::of(owner, system, subject, queue) {
-                    self.adjust(conns, &[], source, &interest_key(subject, queue), sub.weight.max(1).into());
+                    self.adjust(conns, source, &interest_key(subject, queue), sub.weight.max(1).into());
                 }
             }
         }
@@ -122,14 +140,12 @@ impl Leafnodes {
         (account_id, subject, queue): InterestRef<'_>,
         delta: i64,
     ) {
-        let Some(AccountLeafnodes { slots, interest: Some(table), .. }) = self.by_account.get_mut(account_id as usize)
-        else {
+        let Some(AccountLeafnodes { interest: Some(table), .. }) = self.by_account.get_mut(account_id as usize) else {
             return;
         };
         let system = accounts.get(account_id).is_some_and(|account| account.system);
         if let Some(source) = Source::of(owner, system, subject, queue).filter(|_| owner.sub_id < table.counted_below) {
-            table.adjust(conns, slots, source, &interest_key(subject, queue), delta);
-            self.fanout += slots.len() - 1;
+            self.fanout += table.adjust(conns, source, &interest_key(subject, queue), delta);
         }
     }
 
@@ -149,7 +165,7 @@ impl Leafnodes {
     ) -> bool {
         let Some(account_id) = conns.get(slot).map(|conn| conn.admission.account) else { return true };
         let state = self.by_account.get_mut(account_id as usize);
-        let Some(table) = state.and_then(|state| state.interest.as_mut()) else { return true };
+        let Some(AccountLeafnodes { interest: Some(table), loop_subject, .. }) = state else { return true };
         if !table.is_complete() {
             table.count_subs(conns, (accounts, account_id), subs, budget);
         }
@@ -158,6 +174,9 @@ impl Leafnodes {
         while let Some(entries) = table.sources.part(*part).filter(|_| !budget.is_exhausted()) {
             budget.spend(entries.len() + 1);
             for (key, sources) in entries {
+                if conn.is_enrolled_site() && key != loop_subject && !is_shown_to_site(conn, split_interest(key).0) {
+                    continue;
+                }
                 let weight = sources.totals().weight_for(receiver);
                 if weight > 0 && permits_interest(hub_permissions(conn), key) {
                     push_line(&mut lines, key, weight);
@@ -204,7 +223,7 @@ impl Leafnodes {
         let before = std::mem::take(&mut table.implicit);
         let added = after.difference(&before).map(|subject| (subject, 1));
         for (subject, delta) in added.chain(before.difference(&after).map(|subject| (subject, -1))) {
-            table.adjust(conns, &state.slots, Source::LOCAL, subject, delta);
+            table.adjust(conns, Source::LOCAL, subject, delta);
         }
         table.implicit = after;
     }

@@ -1,6 +1,7 @@
 //! Leafnode connections, their origin clusters and loop detection subjects.
 
 mod interest;
+mod receivers;
 mod sources;
 
 use std::collections::HashMap;
@@ -101,10 +102,11 @@ impl Leafnodes {
         if account.loop_subject.is_empty() {
             account.loop_subject = [LOOP_PREFIX, &digits].concat().into();
         }
-        account.interest.get_or_insert_with(|| Box::new(LeafnodeInterest::new(seed)));
+        let table = account.interest.get_or_insert_with(|| Box::new(LeafnodeInterest::new(seed)));
+        table.receivers.insert(slot, conn);
         self.count += 1;
         let Some(conn) = conns.get_mut(slot) else { return };
-        conn.leaf = Some(Box::new(LeafnodeState { cluster, site }));
+        conn.leaf = Some(Box::new(LeafnodeState { cluster, site, site_interest: Default::default() }));
         let info = std::mem::take(&mut conn.admission.first_pong_info);
         if !info.is_empty() {
             conns.send(slot, &info);
@@ -116,8 +118,9 @@ impl Leafnodes {
 
     /// Stops sending interest updates to a leafnode connection. Returns the account's table if that was the last one.
     pub(crate) fn detach(&mut self, conns: &Connections, slot: u32) -> Option<Box<LeafnodeInterest>> {
-        let account_id = conns.get(slot).filter(|conn| conn.leaf.is_some())?.admission.account;
-        let account = self.by_account.get_mut(account_id as usize)?;
+        let conn = conns.get(slot).filter(|conn| conn.leaf.is_some())?;
+        let account = self.by_account.get_mut(conn.admission.account as usize)?;
+        account.interest.iter_mut().for_each(|table| table.receivers.remove(slot, conn));
         let before = account.slots.len();
         account.slots.retain(|&leaf| leaf != slot);
         if account.slots.len() < before {

@@ -6,6 +6,7 @@ mod marks;
 mod mqtt;
 mod remote;
 mod restricted;
+mod sites;
 
 pub(crate) use self::marks::CopyMarks;
 use crate::cluster::Leafnodes;

@@ -16,6 +16,7 @@ use crate::subjects::sublist::PeerTarget;
 impl Dispatcher<'_> {
     /// Queues a message for a remote server, listing the queue groups selected for it. Returns false if it was skipped
     /// or dropped.
+    #[inline]
     pub(super) fn forward<'q>(
         &mut self,
         message: &Message<'_>,
@@ -23,9 +24,23 @@ impl Dispatcher<'_> {
         peer: &PeerTarget,
         queues: impl Iterator<Item = &'q [u8]> + Clone,
     ) -> bool {
+        self.forward_frame::<false>(message, prefix, peer, queues)
+    }
+
+    /// `IS_FOR_SITE` says that the message has been checked, and has the subjects that an enrolled site gets.
+    pub(super) fn forward_frame<'q, const IS_FOR_SITE: bool>(
+        &mut self,
+        message: &Message<'_>,
+        prefix: &[u8],
+        peer: &PeerTarget,
+        queues: impl Iterator<Item = &'q [u8]> + Clone,
+    ) -> bool {
         let Some(conn) = self.conns.get_mut(peer.conn) else { return false };
-        if !can_forward(conn, message, peer, prefix) {
+        if !IS_FOR_SITE && !can_forward(conn, message, peer, prefix) {
             return false;
+        }
+        if !IS_FOR_SITE && conn.is_enrolled_site() {
+            return self.forward_to_site(message, prefix, peer, queues);
         }
         let is_link = conn.kind.is_role_link();
         if is_link && conn.pending() > LINK_PENDING_MAX {
@@ -116,7 +131,9 @@ impl Dispatcher<'_> {
             self.outcome.routed_bytes += body_bytes as u64;
             self.server_traffic.count_sent(conn.kind, body_bytes as u64);
         }
-        conn.grant_reply(message.reply, message.now_ns);
+        if !IS_FOR_SITE {
+            conn.grant_reply(message.reply, message.now_ns);
+        }
         self.output.mark_dirty(conn, peer.conn);
         let pending_max = self.settings.pending_max;
         let pending = conn.pending();

@@ -197,10 +197,32 @@ impl Permissions {
         })
     }
 
+    /// Returns the subjects of the publish allow list.
+    pub(crate) fn publish_filters(&self) -> impl Iterator<Item = &[u8]> {
+        allowed_filters(self.publish_allow.as_ref())
+    }
+
+    /// Returns the subjects of the subscribe allow list.
+    pub(crate) fn subscribe_filters(&self) -> impl Iterator<Item = &[u8]> {
+        allowed_filters(self.subscribe_allow.as_ref())
+    }
+
+    /// Whether both have the same entries in the same order.
+    pub(crate) fn has_same_subjects(&self, other: &Self) -> bool {
+        self.publish_filters().eq(other.publish_filters())
+            && self.subscribe_filters().eq(other.subscribe_filters())
+            && self.publish_deny.subjects().eq(other.publish_deny.subjects())
+            && self.subscribe_deny.subjects().eq(other.subscribe_deny.subjects())
+    }
+
     /// Returns the response limits, with defaults applied.
     pub fn responses(&self) -> Option<ResponseSpec> {
         self.responses
     }
+}
+
+fn allowed_filters(allow: Option<&Rules>) -> impl Iterator<Item = &[u8]> {
+    allow.into_iter().flat_map(Rules::subjects).chain(allow.is_none().then_some(&b">"[..]))
 }
 
 #[cfg(test)]

@@ -67,6 +67,11 @@ impl Rules {
         Ok(())
     }
 
+    /// Returns the subject of each entry.
+    pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
+        self.subjects.iter().map(|subject| &**subject)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.subjects.is_empty()
     }
