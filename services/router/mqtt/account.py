@@ -8,7 +8,8 @@ from typing import Final
 
 import trio
 
-from services.router.mqtt.client import Client, StoreError
+from services.router.jetstream.client import StoreError
+from services.router.mqtt.client import Client
 from services.router.mqtt.consumers import Consumers
 from services.router.mqtt.ownership import Ownership, SessionLocks
 from services.router.mqtt.records import State

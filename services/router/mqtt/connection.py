@@ -9,8 +9,9 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
+from services.router.jetstream.client import RejectedError, StoreError
 from services.router.mqtt.account import Account
-from services.router.mqtt.client import ConflictError, RejectedError, StoreError
+from services.router.mqtt.client import ConflictError
 from services.router.mqtt.consumers import session_token
 from services.router.mqtt.ownership import Lease, wall_ms
 from services.router.mqtt.records import digest

@@ -10,7 +10,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from services.router.mqtt.client import Client, RejectedError, Response
+from services.router.jetstream.client import RejectedError, Response
+from services.router.mqtt.client import Client
 from services.router.mqtt.records import Subscription, digest
 from services.router.mqtt.store import MEMBERS, Fence, SessionStore
 from services.router.mqtt.streams import MESSAGES, MESSAGES_PREFIX

@@ -12,7 +12,8 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.mqtt.client import Client, ConflictError, RejectedError
+from services.router.jetstream.client import RejectedError
+from services.router.mqtt.client import Client, ConflictError
 from services.router.mqtt.consumers import Consumers
 from services.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
 from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore

@@ -7,7 +7,7 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 
-from services.router.mqtt.client import StoreError
+from services.router.jetstream.client import StoreError
 from services.shared.engine.mqtt import Grant
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 

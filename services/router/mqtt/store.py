@@ -6,15 +6,12 @@ unchanged, which fences a router that has lost the session. An empty record is a
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
 from typing import Final, NamedTuple
 
-import msgspec
-
-from services.router.mqtt.client import Client, ConflictError, RejectedError, Response, StoreError, header, status
+from services.router.jetstream.client import RejectedError
+from services.router.jetstream.records import CONFLICTS, PubAck, RecordReader
+from services.router.mqtt.client import Client, ConflictError
 from services.router.mqtt.streams import SESSIONS
-from services.shared.engine.events import Delivery
-from services.shared.wire.jetstream_errors import ErrorCode
 
 STATE: Final = "state."
 SUBSCRIPTIONS: Final = "subscriptions."
@@ -23,19 +20,8 @@ MEMBERS: Final = "members."
 """The kinds of record. A record's name is its kind and a key."""
 
 TRANSIENT_TTL: Final = b"Nats-TTL:60\r\n"
-PAGE_RECORDS: Final = 256
 HEADER_BYTES: Final = 512
 """Room for the headers of a record, including those that a direct get adds."""
-
-_CONFLICTS: Final = (ErrorCode.WRONG_LAST_SEQUENCE, ErrorCode.WRONG_LAST_SEQUENCE_IN_BATCH)
-
-
-class Record(NamedTuple):
-    """A stored record. The sequence of a missing one is 0."""
-
-    name: str
-    seq: int
-    payload: bytes
 
 
 class Fence(NamedTuple):
@@ -45,39 +31,13 @@ class Fence(NamedTuple):
     seq: int
 
 
-class _PubAck(Response):
-    seq: int = 0
-
-
-class SessionStore:
+class SessionStore(RecordReader):
     """`prefix` is set once the stream is open."""
 
+    _client: Client
+
     def __init__(self, client: Client) -> None:
-        self.prefix = ""
-        self._client = client
-
-    async def read(self, name: str) -> Record:
-        subject = f"{self._client.settings.api_prefix}DIRECT.GET.{SESSIONS}.{self.prefix}{name}"
-        (message,) = await self._client.retry(subject, b"", is_final=_is_current)
-        return Record(name, 0, b"") if _is_missing(message) else self._record(message)
-
-    async def read_all(self, pattern: str, *, after: int = 0) -> AsyncGenerator[Record, None]:
-        """Yield the records that match a pattern and were written after a sequence, oldest first."""
-        subject = f"{self._client.settings.api_prefix}DIRECT.GET.{SESSIONS}"
-        while True:
-            request = {
-                "seq": after + 1,
-                "next_by_subj": self.prefix + pattern,
-                "batch": PAGE_RECORDS,
-                "max_bytes": 1 << 20,
-            }
-            page = await self._client.retry(subject, msgspec.json.encode(request), is_final=_is_whole, is_batch=True)
-            for message in page[:-1]:
-                record = self._record(message)
-                after = record.seq
-                yield record
-            if _is_missing(page[-1]) or header(page[-1], b"Nats-Num-Pending") in (b"", b"0"):
-                return
+        super().__init__(client, stream=SESSIONS, prefix="")
 
     async def replace(self, name: str, payload: bytes, *, seq: int) -> int:
         """Replace the record that has `seq`, and return the new sequence. Raise ConflictError if it has changed."""
@@ -114,31 +74,8 @@ class SessionStore:
         self.check_size(payload)
         headers = b"NATS/1.0\r\n" + lines + (b"" if payload else TRANSIENT_TTL) + b"\r\n"
         try:
-            return (await self._client.call(self.prefix + name, payload, _PubAck, headers=headers)).seq
+            return (await self._client.call(self.prefix + name, payload, PubAck, headers=headers)).seq
         except RejectedError as error:
-            if error.err_code in _CONFLICTS:
+            if error.err_code in CONFLICTS:
                 raise ConflictError from None
             raise
-
-    def _record(self, message: Delivery) -> Record:
-        if not (seq := header(message, b"Nats-Sequence")).isdigit():
-            raise StoreError(f"cannot read stream {SESSIONS}: a response has no sequence")
-        name = header(message, b"Nats-Subject").decode(errors="replace").removeprefix(self.prefix)
-        return Record(name, int(seq), message.payload)
-
-
-def _is_missing(message: Delivery) -> bool:
-    if status(message) not in (b"", b"204", b"404"):
-        raise StoreError(f"cannot read stream {SESSIONS}: status {status(message).decode(errors='replace')}")
-    return status(message) == b"404"
-
-
-def _is_current(messages: list[Delivery]) -> bool:
-    """A replica without a leader may have missed writes."""
-    return not header(messages[-1], b"Natsfleet-Stale") and status(messages[-1]) != b"500"
-
-
-def _is_whole(page: list[Delivery]) -> bool:
-    """Each message of a batch names the one before it, so a lost message shows."""
-    previous = [b"0", *(header(message, b"Nats-Sequence") for message in page[:-1])]
-    return _is_current(page) and previous == [header(message, b"Nats-Last-Sequence") or b"0" for message in page]

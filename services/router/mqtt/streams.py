@@ -7,7 +7,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from services.router.mqtt.client import Client, RejectedError, Response, StoreError
+from services.router.jetstream.client import RejectedError, Response, StoreError
+from services.router.mqtt.client import Client
 from services.shared.config.units import SECOND
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode

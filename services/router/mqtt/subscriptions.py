@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from services.router.mqtt.client import RejectedError
+from services.router.jetstream.client import RejectedError
 from services.router.mqtt.consumers import Consumers, has_consumer
 from services.router.mqtt.ownership import Lease
 from services.router.mqtt.records import FORMAT, Subscription, SubscriptionList

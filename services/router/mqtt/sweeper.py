@@ -11,10 +11,12 @@ from typing import Final
 
 import trio
 
-from services.router.mqtt.client import Client, ConflictError, StoreError
+from services.router.jetstream.client import StoreError
+from services.router.jetstream.records import Record
+from services.router.mqtt.client import Client, ConflictError
 from services.router.mqtt.ownership import NotDue, Ownership, SessionLocks, find_deadline, router_subject
 from services.router.mqtt.records import State, decode_record
-from services.router.mqtt.store import STATE, Record, SessionStore
+from services.router.mqtt.store import STATE, SessionStore
 from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 

@@ -21,9 +21,9 @@ from services.monitor.system.raw_json import indent_json
 from services.monitor.web.endpoints import ENDPOINTS
 from services.monitor.web.query import QueryError
 from services.resolver.parser import MessageParser
+from services.router.jetstream.client import StoreError
 from services.router.monitoring.pages import accstatz, connz, subsz
 from services.router.monitoring.routers.merge import MergedRequest
-from services.router.mqtt.client import StoreError
 from services.router.mqtt.records import State, SubscriptionList, decode_record
 from services.router.system.trace_event import parse_headers
 from services.shared.client.redrive.letters import StoredMessage, parse_letter

@@ -28,28 +28,36 @@ impl Engine {
     /// Connects an account to its MQTT streams, or changes where they are. Its sessions need this first.
     pub fn open_mqtt_store(&mut self, account: u32, settings: StoreSettings) {
         let inbox = format!("$MQTT.inbox.{}.", self.mqtt.settings.router_id).into_bytes();
-        let slot = self.mqtt.stores.get(&account).map(|store| store.slot).unwrap_or_else(|| {
-            let options =
-                ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
-            let admission = Admission { account, options, kind: ConnKind::Link, mqtt: true, ..Admission::default() };
-            let slot = self.conns.insert_pseudo(admission);
+        let slot = self.open_store_connection(account);
+        if !self.mqtt.stores.contains_key(&account) {
             self.add_sub(slot, &[&inbox, &b"*.*"[..]].concat(), None, &Sid::Store.encode());
-            slot
-        });
+        }
         self.mqtt.stores.insert(account, Arc::new(Store { slot, inbox: inbox.into(), settings }));
     }
 
-    /// Subscribes an open store for the control plane. Messages arrive as events that carry `tag`.
+    /// Returns the slot of the connection over which the router is a client of an account's streams.
+    fn open_store_connection(&mut self, account: u32) -> u32 {
+        *self.mqtt.store_slots.entry(account).or_insert_with(|| {
+            let options =
+                ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
+            let admission = Admission { account, options, kind: ConnKind::Link, mqtt: true, ..Admission::default() };
+            self.conns.insert_pseudo(admission)
+        })
+    }
+
+    /// Subscribes for the control plane, also in an account without MQTT. Messages arrive as events that carry `tag`.
     pub fn subscribe_mqtt_store(&mut self, account: u32, subject: &[u8], tag: u64) {
-        let (slot, sid) = (self.mqtt.stores.get(&account).map(|store| store.slot), Sid::Control(tag).encode());
-        let is_new = |&slot: &u32| self.conns.get(slot).is_some_and(|conn| !conn.subs.contains_key(&sid));
-        if let Some(slot) = slot.filter(is_new).filter(|_| subject::is_valid(subject)) {
+        if self.accounts.get(account).is_none() || !subject::is_valid(subject) {
+            return;
+        }
+        let (slot, sid) = (self.open_store_connection(account), Sid::Control(tag).encode());
+        if self.conns.get(slot).is_some_and(|conn| !conn.subs.contains_key(&sid)) {
             self.add_sub(slot, subject, None, &sid);
         }
     }
 
-    /// Publishes `[subject, reply, headers, payload]` from an open store for the control plane. A request without a
-    /// receiver gets a 503 status with `tag`.
+    /// Publishes `[subject, reply, headers, payload]` for the control plane, once it has subscribed in the account. A
+    /// request without a receiver gets a 503 status with `tag`.
     pub fn publish_mqtt_store(
         &mut self,
         account: u32,
@@ -57,7 +65,7 @@ impl Engine {
         tag: u64,
         now_ns: u64,
     ) {
-        let Some(slot) = self.mqtt.stores.get(&account).map(|store| store.slot) else { return };
+        let Some(&slot) = self.mqtt.store_slots.get(&account) else { return };
         let is_received = subject::has_no_empty_token(subject)
             && self.publish_from_store(slot, Parts { subject, headers, payload }, reply, now_ns) > 0;
         if !is_received && !reply.is_empty() {

@@ -60,6 +60,8 @@ pub(super) struct Mqtt {
     settings: Arc<MqttSettings>,
     clock: clock::WallClock,
     stores: HashMap<u32, Arc<Store>>,
+    /// By account, the connections that stores and the control plane use.
+    store_slots: HashMap<u32, u32>,
     /// By client ID of the connection.
     sessions: HashMap<u64, Box<Entry>>,
     /// Sessions that have had input since they were last advanced.

@@ -1,0 +1,164 @@
+"""Requests from the control plane to JetStream and to other routers, in one account."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import msgspec
+import trio
+from msgspec import Struct
+
+from services.shared.engine.events import Delivery
+from services.shared.engine.messages import Message
+from services.shared.engine.native import MqttEngine
+from services.shared.net.replies import PendingRequests
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+IN_FLIGHT_MAX: Final = 128
+"""Requests per account. It keeps a reconnect storm from filling the API queue."""
+
+TIMEOUT_S: Final = 5.0
+ATTEMPT_S: Final = 2.0
+RETRY_PAUSE_S: Final = 0.1
+_TOO_MANY_REQUESTS: Final = 429
+
+
+class StoreError(Exception):
+    """JetStream did not respond, or holds something unusable."""
+
+
+class RejectedError(StoreError):
+    """JetStream responded with an error."""
+
+    def __init__(self, description: str, *, err_code: int = 0) -> None:
+        super().__init__(description)
+        self.err_code = err_code
+
+
+class _Error(Struct):
+    code: int = 0
+    err_code: int = 0
+    description: str = ""
+
+
+class Response(Struct):
+    """The part that all API responses and PubAcks have."""
+
+    error: _Error | None = None
+
+
+_Response = TypeVar("_Response", bound=Response)
+
+
+def status(message: Delivery) -> bytes:
+    """Return the code of a status message, or nothing."""
+    return message.headers[9:12] if message.headers.startswith(b"NATS/1.0 ") else b""
+
+
+def header(message: Delivery, name: bytes) -> bytes:
+    """Return the last value of a header, which is the one that a stream added."""
+    _, found, rest = message.headers.rpartition(b"\r\n" + name + b":")
+    return rest.partition(b"\r\n")[0].strip() if found else b""
+
+
+class JetStreamClient:
+    """Sends requests in one account. It repeats those to JetStream, so they must be idempotent.
+
+    The owner passes the deliveries with `tag` to `on_response`. `inbox` is a prefix that is unique to this router.
+    """
+
+    def __init__(self, engine: MqttEngine, *, account: int, inbox: str, tag: int) -> None:
+        self._engine = engine
+        self._account = account
+        self._inbox = inbox
+        self._tag = tag
+        self._numbers = itertools.count()
+        self._pending = PendingRequests[Delivery]()
+        self._slots = trio.Semaphore(IN_FLIGHT_MAX)
+        self._answered_at = -math.inf
+        engine.subscribe(account, f"{self._inbox}*", tag=tag)
+
+    @property
+    def api_prefix(self) -> str:
+        return "$JS.API."
+
+    @property
+    def timeout_s(self) -> float:
+        return TIMEOUT_S
+
+    def on_response(self, message: Delivery) -> None:
+        self._pending.deliver(message.subject, message)
+
+    async def request(
+        self, subject: str, payload: bytes, *, timeout_s: float, headers: bytes = b"", is_batch: bool = False
+    ) -> list[Delivery]:
+        """Send a request once. Return its responses, or none if it had no receiver or timed out.
+
+        A batch ends with a status message.
+        """
+        reply = f"{self._inbox}{next(self._numbers)}".encode()
+
+        def is_last(message: Delivery) -> bool:
+            return not is_batch or bool(status(message))
+
+        with self._pending.expect(reply) as replies:
+            self._engine.publish(Message(self._account, subject.encode(), payload, reply, headers), tag=self._tag)
+            found = await replies.collect(timeout_s=timeout_s, is_last=is_last)
+        return found if found and is_last(found[-1]) and status(found[-1]) != b"503" else []
+
+    async def retry(
+        self,
+        subject: str,
+        payload: bytes,
+        *,
+        is_final: Callable[[list[Delivery]], bool],
+        headers: bytes = b"",
+        is_batch: bool = False,
+    ) -> list[Delivery]:
+        """Repeat a request until its responses are final. Raise StoreError after `timeout_s`."""
+        asked_at = trio.current_time()
+        try:
+            self._slots.acquire_nowait()  # `acquire` would yield to the event loop even if a slot is free
+        except trio.WouldBlock:
+            await self._slots.acquire()
+        try:
+            # Waiting for a slot counts towards the timeout only while JetStream answers no request at all.
+            deadline = max(asked_at, self._answered_at) + self.timeout_s
+            attempt_s = ATTEMPT_S
+            while (left_s := deadline - trio.current_time()) > 0:
+                timeout_s = min(attempt_s, left_s)
+                found = await self.request(subject, payload, timeout_s=timeout_s, headers=headers, is_batch=is_batch)
+                if found and is_final(found):
+                    self._answered_at = trio.current_time()
+                    return found
+                await trio.sleep(RETRY_PAUSE_S)
+                attempt_s *= 2
+        finally:
+            self._slots.release()
+        raise StoreError(f"JetStream did not respond to {subject}")
+
+    async def call(self, subject: str, payload: bytes, kind: type[_Response], *, headers: bytes = b"") -> _Response:
+        """Send an API request or a publish. Raise RejectedError for an error that is not temporary."""
+        responses: list[_Response] = []
+
+        def is_final(found: list[Delivery]) -> bool:
+            try:
+                responses.append(decode_json(found[0].payload, kind))
+            except InvalidJsonError:
+                return False  # a client that subscribes to everything has responded
+            error = responses[-1].error
+            return error is None or (error.code != _TOO_MANY_REQUESTS and error.err_code != ErrorCode.UNAVAILABLE)
+
+        await self.retry(subject, payload, is_final=is_final, headers=headers)
+        if (error := responses[-1].error) is not None:
+            raise RejectedError(error.description, err_code=error.err_code)
+        return responses[-1]
+
+    async def api(self, request: str, body: object, kind: type[_Response]) -> _Response:
+        """Call the JetStream API. `request` is the subject after the prefix."""
+        payload = b"" if body is None else msgspec.json.encode(body)
+        return await self.call(self.api_prefix + request, payload, kind)
