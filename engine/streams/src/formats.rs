@@ -126,6 +126,8 @@ impl Rule {
     pub const OWN_AGES: Self = Self { since: 12 };
     /// An entry can age messages by an earlier time than it stamps them with, and can report a step of the clock.
     pub const POSTPONED_AGEING: Self = Self { since: 12 };
+    /// A source keeps its progress when an update changes only its deliver prefix.
+    pub const PROGRESS_OUTLASTS_DELIVER_PREFIX: Self = Self { since: 12 };
 
     /// Returns whether a deployment with this stored format follows the rule.
     #[inline]

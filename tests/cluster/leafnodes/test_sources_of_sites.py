@@ -218,3 +218,23 @@ async def test_two_sites_that_take_turns_under_one_name_are_each_copied_once(fle
                 await hub.wait_for_messages("ALL", total)
             fleet.kill("shop")
         assert (await hub.api("STREAM.INFO.ALL"))["state"]["messages"] == 9
+
+
+async def test_source_keeps_its_position_when_its_deliver_prefix_changes(fleet: Deployment) -> None:
+    (port,) = free_ports(1)
+    fleet.start("hub", fleet.jetstream("hub", "domain: hub") + listener(port))
+    await fill_store(fleet, "shop")
+    fleet.start("shop", site_config(fleet, port))
+    async with jetstream_client(fleet["hub"]) as center, jetstream_client(fleet["shop"]) as shop:
+        await center.api("STREAM.CREATE.ALL", name="ALL", sources=[SOURCE])
+        await center.wait_for_messages("ALL", 1)
+        for count, deliver in enumerate(("copy", ""), 2):
+            source = {"name": "EVENTS", "external": {"api": "$JS.shop.API", "deliver": deliver}}
+            await center.api("STREAM.UPDATE.ALL", name="ALL", sources=[source])
+            await shop.publish(f"EVENTS.{count}")
+
+            async def has_newest(count: int = count) -> bool:
+                return "message" in await center.api_unchecked("STREAM.MSG.GET.ALL", last_by_subj=f"EVENTS.{count}")
+
+            await eventually(has_newest, within_s=30)
+            assert (await center.state("ALL"))["messages"] == count

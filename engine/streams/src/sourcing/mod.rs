@@ -65,6 +65,17 @@ impl Sourcing {
         self.sources.configure(parse_origins(config));
     }
 
+    /// Before `configure`, copies the progress of each source whose key is about to change, as a new deliver prefix does.
+    pub(crate) fn carry_progress(&mut self, config: &StreamConfig) {
+        let old = self.sources.as_slice().iter().map(|source| (source.origin.fingerprint, source.origin.key));
+        let old_keys: BTreeMap<u64, u64> = old.collect();
+        for origin in parse_origins(config).iter().filter(|origin| self.sources.get(origin.key).is_none()) {
+            if let Some(progress) = old_keys.get(&origin.fingerprint).and_then(|key| self.progress.get(key)) {
+                self.progress.insert(origin.key, progress.clone());
+            }
+        }
+    }
+
     /// Binds a deliver subject to a source, expecting consumer sequence 1 next. A mirror skips to the consumer's start.
     pub(crate) fn attach(&mut self, command: AttachSource, now_ns: i64, out: &mut Effects) {
         let AttachSource { key, after_seq: seq, .. } = command;

@@ -13,6 +13,7 @@ use crate::api::{
 };
 use crate::backup::{iter_messages, propose_entries};
 use crate::consumer::Ending;
+use crate::formats::Rule;
 use crate::retention::{Contents, Loading, Needed};
 use crate::sourcing::Sourcing;
 use crate::store::{BlockStorage, Step, Unfinished};
@@ -161,6 +162,9 @@ impl<B: BlockStorage> Stream<B> {
         }
         let response = match record.command {
             CommandV1::Update(config) => {
+                if ctx.format.has(Rule::PROGRESS_OUTLASTS_DELIVER_PREFIX) {
+                    self.sourcing.carry_progress(&config);
+                }
                 self.update(*config);
                 Ok(CommandReply::Done(()))
             }
