@@ -32,6 +32,7 @@ services:
       CLUSTER_LISTEN: 0.0.0.0:6222
       LEAFNODE_LISTEN: 0.0.0.0:7422
       NATS_NKEY: secrets/system.nk
+      NATSFLEET_HUB: ${NATS_HOST:-127.0.0.1}:7422,${NATS_HOST:-127.0.0.1}:7423,${NATS_HOST:-127.0.0.1}:7424
       NATSFLEET_CONFIG_DIR: local
     volumes: ["secrets:/etc/natsfleet/secrets:ro", "../../local:/etc/natsfleet/local:ro"]
   n1:

@@ -232,6 +232,8 @@ tests:
       - {series: 'natsfleet_leafnode_connected{instance="n2:8222", account="APP", remote="edge"}', values: _x6 1x15 stale}
       - {series: 'natsfleet_leafnode_expected{instance="n1:8222", remote="edge"}', values: 1x60}
       - {series: 'natsfleet_leafnode_expected{instance="n1:8222", remote="new"}', values: _x20 1x40}
+      - {series: 'natsfleet_leafnode_connected{instance="n1:8222", account="APP", remote="stolen"}', values: 1x5 stale}
+      - {series: 'natsfleet_leafnode_revoked{instance="n1:8222", remote="stolen"}', values: _x6 1x54}
     alert_rule_test:
       - {alertname: NatsfleetLeafnodeMissing, eval_time: 19m}
       - alertname: NatsfleetLeafnodeMissing

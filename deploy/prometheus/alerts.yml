@@ -155,7 +155,7 @@ groups:
       - alert: NatsfleetLeafnodeMissing
         expr: |
           count by (account, remote) (last_over_time(natsfleet_leafnode_connected[1d]))
-          unless on (account, remote) natsfleet_leafnode_connected
+          unless on (account, remote) natsfleet_leafnode_connected unless on (remote) natsfleet_leafnode_revoked
           or on (remote) (count by (remote) (natsfleet_leafnode_expected) unless on (remote) natsfleet_leafnode_connected)
         for: 1m
         labels: {severity: warning}

@@ -29,7 +29,7 @@ def check_startup(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
     if any(role.name == ROUTER_ROLE for role in plan.roles):
         _check_router(options, plan)
     _check_http_tls(options)
-    if options.fleet.declarations:
+    if options.fleet.declarations or options.fleet.edge:
         _check_declarations(options)
 
 
@@ -72,7 +72,7 @@ def _check_declarations(options: Options) -> None:
     try:
         # Imported by name, like a role.
         checks = import_module("services.jetstream_node.declarations.checks")
-        checks.check_declarations(options.fleet.declarations, options)
+        checks.check_options(options)
     except ValueError as error:
         raise ValidationError(str(error)) from None
 

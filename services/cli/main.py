@@ -13,6 +13,7 @@ ROLES = ("router", "jetstream_node", "resolver", "monitor")
 TOOLS = {
     "admin": "services.tools.admin",
     "backup": "services.tools.backup.app",
+    "edge": "services.tools.edge.app",
     "health": "services.tools.probe",
     "init": "services.tools.init.app",
     "migrate": "services.tools.migrate.app",
@@ -43,6 +44,9 @@ Usage: natsfleet COMMAND [FLAGS]
                     move Raft leaders or clients, or finalize an upgrade
   admin changes|reload
                     compare the local node's configuration with its files, or reload it
+  edge add|list|revoke|group
+                    manage the edge sites of a hub
+  edge join TOKEN   enrol this machine as an edge site, and run it
   rolling-upgrade compose|systemd|processes
                     change the build, the settings or a secret of a cluster, one node at a time
   migrate --from URL --to URL

@@ -71,12 +71,10 @@ def run(plan: RolePlan) -> int:
     channel = ControlChannel(plan.control, plan.options) if plan.control is not None else None
     log = create_logger(plan, channel)
     try:
-        if declarations := plan.options.fleet.declarations:
-            from services.jetstream_node.declarations.checks import (
-                check_declarations,  # Lazy import: few nodes have any.
-            )
+        if plan.options.fleet.declarations or plan.options.fleet.edge:
+            from services.jetstream_node.declarations.checks import check_options  # Lazy import: few nodes have any.
 
-            check_declarations(declarations, plan.options)
+            check_options(plan.options)
         resources = open_resources(
             plan.options,
             log,

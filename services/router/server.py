@@ -46,16 +46,19 @@ from services.shared.process.control import (
     StreamsReady,
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
+from services.shared.process.role_plan import LEAF_LISTENER, MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
 from services.shared.process.stall_detector import StallDetector
 
 if TYPE_CHECKING:
     from services.router.cluster.shared_accounts import SharedAccounts
+    from services.router.edge.service import EdgeService
+    from services.router.edge.template_file import TemplateFile
     from services.router.leafnodes.service import LeafnodeService
     from services.router.listeners.client_listeners import Handshakers
     from services.router.mqtt.service import MqttService
     from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.engine.events import Delivery
+    from services.shared.wire.go_json.fields import JsonObject
 
 
 LISTENERS = {
@@ -81,6 +84,8 @@ class Router:
         self._core = core
         self._nursery = nursery
         self._mqtt: MqttService | None = None
+        self._edge: EdgeService | None = None
+        self._template_file: TemplateFile | None = None
         self._shared_accounts: SharedAccounts | None = None
         engine, handler, log = core.engine, core.connect_handler, core.log
 
@@ -114,6 +119,8 @@ class Router:
             duplicate_leafnodes=self._leafnodes.list_duplicates,
             connected_sites=self._leafnodes.list_connected_sites,
             departed_sites=self._leafnodes.list_departed_sites,
+            joined_sites=lambda: [] if self._edge is None else self._edge.list_joined(),
+            revoked_sites=lambda: [] if self._edge is None else self._edge.list_revoked(),
             clusters=self._cluster.remote_clusters,
             unreachable_routes=lambda: self._roles.unreachable_routes(),
             ocsp_cache=lambda: self._ocsp.cache_statistics(),
@@ -174,6 +181,7 @@ class Router:
             self._dispatcher.add_peer_handler(routes)
             self._roles.watch_routes(routes)
         self._leafnodes.apply(leaf_config)
+        self._start_edge()
         if enabled_mqtt(options) is not None:
             self._start_mqtt()
         detector = StallDetector(self._core.log, self._channel, count=self._system.long_steps.count_own)
@@ -240,6 +248,24 @@ class Router:
         service.connect_handler.on_connected = self._system.on_leafnode_connected
         service.on_status_wanted = partial(self._system.report_to_hub, service.registry)
         self._system.compare_sites(service.connect_handler)
+        service.on_template = self._on_template
+
+    def _start_edge(self) -> None:
+        service, port = self._dispatcher.leafnodes, self._plan.ports.get(LEAF_LISTENER)
+        if self._edge is None and self._config.options.fleet.edge is not None and service is not None and port:
+            from services.router.edge.service import EdgeService
+
+            handler, peers = service.connect_handler, self._system.peers
+            self._edge = EdgeService(
+                self._core, self._config, handler, peers, self._nursery, lookup=self._lookup, port=port
+            )
+
+    def _on_template(self, template: JsonObject) -> None:
+        if path := self._config.options.fleet.template_file:
+            from services.router.edge.template_file import TemplateFile
+
+            self._template_file = self._template_file or TemplateFile(self._request_reload, self._core.log)
+            self._nursery.start_soon(self._template_file.update, path, template, name="template")
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:
         """Start accepting clients once the staples are here, each configured route was tried and some streams are open."""
@@ -287,6 +313,8 @@ class Router:
                 self._send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case ReloadOutcome():
                 self._system.on_reload_outcome(command)
+                if self._template_file is not None:
+                    self._template_file.on_reload_outcome(command)
                 if self._roles.resolver is not None:
                     self._roles.resolver.on_reload_result(command)
             case ReloadRejections():
@@ -319,6 +347,7 @@ class Router:
         self._cluster.reload(layers)
         self._listeners.apply(handshakers)
         self._leafnodes.apply(leaf_config)
+        self._start_edge()
         if self._mqtt is not None:
             self._mqtt.reload(options)
         close_unpinned(self._core, self._topology, old=previous, new=options)
@@ -394,6 +423,8 @@ class Router:
 
     def _on_message(self, event: Delivery) -> None:
         if self._callouts.on_message(event) or (self._mqtt is not None and self._mqtt.on_message(event)):
+            return
+        if self._edge is not None and self._edge.on_message(event):
             return
         if self._roles.resolver is None or not self._roles.resolver.handle_event(event):
             self._system.on_message(event)

@@ -111,12 +111,19 @@ def _run(options: argparse.Namespace) -> Mapping[str, object]:
                 f"the local node is {node.router.server_name}; run {options.action} beside {options.node}"
             )
         return _act_on_config(node, options)
-    if not settings.local_node and not _names_server_or_login(options, settings):
-        settings = replace(settings, local_node=_find_default_node(options.node))
+    settings = choose_connection(options, node=options.node)
     if options.node is None and not settings.local_node:
         raise CommandError("name the node, or run the command beside it")
     name = options.node or select_local_node(settings.local_node).router.server_name
     return asyncio.run(_request(settings, action=options.action, node=name))
+
+
+def choose_connection(options: argparse.Namespace, *, node: str | None) -> ConnectionSettings:
+    """Return the settings of the flags. If those name no server and no login, use a node on this host."""
+    settings = resolve_settings(options, os.environ)
+    if not settings.local_node and not _names_server_or_login(options, settings):
+        return replace(settings, local_node=_find_default_node(node))
+    return settings
 
 
 def _names_server_or_login(options: argparse.Namespace, settings: ConnectionSettings) -> bool:
@@ -126,13 +133,17 @@ def _names_server_or_login(options: argparse.Namespace, settings: ConnectionSett
 
 
 def _find_default_node(name: str | None) -> str:
-    """Return the local node that a command without a server means, or nothing if that is the default URL."""
+    """Return the local node that a command without a server means, or nothing if that is the default URL.
+
+    An empty `name` means that any node will do.
+    """
     nodes = find_local_nodes(os.environ)
     at_default_url = [node for node in nodes if node.router.port == DEFAULT_PORT]
-    named = [node for node in nodes if node.router.server_name == name]
+    named = [node for node in nodes if name in ("", node.router.server_name)]
     if name is None or DATA_DIR_VARIABLE in os.environ:
         return ONLY_NODE if nodes or name is None else ""
-    return next((str(found[0].router.pid) for found in (at_default_url, named) if len(found) == 1), "")
+    fallback = "" if name else ONLY_NODE
+    return next((str(found[0].router.pid) for found in (at_default_url, named) if len(found) == 1), fallback)
 
 
 def _act_on_config(node: LocalNode, options: argparse.Namespace) -> Mapping[str, object]:

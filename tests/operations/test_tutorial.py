@@ -151,10 +151,12 @@ def test_tutorial_leads_to_a_monitored_cluster_with_an_edge_site(reader):
     cluster = reader.start("make cluster")
     reader.repeat("nats stream info")
 
-    edge = reader.start("edge.conf")
-    reader.run("create-streams")
+    reader.run("natsfleet edge add")
+    edge = reader.start("join-shop")
+    reader.run("door opened")
     reader.repeat("nats stream get")
     reader.repeat("natsfleet_leafnode_connected")
+    reader.run("natsfleet edge revoke")
 
     for terminal in (edge, prometheus, cluster):
         terminal.press_ctrl_c()

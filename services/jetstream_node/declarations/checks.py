@@ -19,7 +19,12 @@ from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.subject_index import find_first_pair
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, jetstream_limits_by_account, system_account
 from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.node import DeclaredField, Options, StreamDeclaration
+from services.shared.config.declared_json import build_bucket_defaults
+from services.shared.config.options.cluster import ClusterOptions
+from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
+from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.config.options.node import Options
+from services.shared.config.site_template import list_hub_streams, list_site_streams
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.system.reports import StreamName
 from services.shared.wire.go_json.decoding import decode_request
@@ -30,6 +35,7 @@ from services.shared.wire.quote import quote
 DOMAIN_PLACEHOLDER: Final = b"{{domain()}}"
 """Stands for the node's JetStream domain in any text, because a variable cannot be a part of a subject."""
 _DIGEST_CHARS: Final = 16
+_SAMPLE_SITE: Final = "SITE"
 
 
 class DeclaredStream(Struct, frozen=True, kw_only=True):
@@ -59,6 +65,20 @@ def check_declarations(declarations: Iterable[StreamDeclaration], options: Optio
     for each in subjects.values():
         _check_no_overlap(each)
     return checked
+
+
+def check_options(options: Options) -> None:
+    """Check the node's own declarations, and those of its template for edge sites. Raise ValueError."""
+    check_declarations(options.fleet.declarations, options)
+    if (edge := options.fleet.edge) is not None:
+        # The sites and this node's cluster have limits of their own, which the API applies.
+        site = Options(jetstream=JetStreamOptions(), js_domain=replace(options.js_domain, name=_SAMPLE_SITE))
+        hub = replace(site, cluster=ClusterOptions(port=1))
+        for declarations, node in (
+            (list_site_streams(edge, _SAMPLE_SITE), site),
+            (list_hub_streams(edge, _SAMPLE_SITE), hub),
+        ):
+            check_declarations([replace(each, account=GLOBAL_ACCOUNT) for each in declarations], node)
 
 
 def digest_declarations(streams: Iterable[DeclaredStream]) -> str:
@@ -91,21 +111,8 @@ def _build_config(declaration: StreamDeclaration, *, domain: str) -> StreamConfi
                 values[field.name] = getattr(decode_request(body, StreamConfig, strict=True), field.name)
             except ValueError as error:
                 raise ValueError(f"{field.name}: {error}") from None
-    base = _build_bucket(declaration.name, is_mirror="mirror" in values) if declaration.is_bucket else StreamConfig()
-    return replace(base, **values)
-
-
-def _build_bucket(stream: str, *, is_mirror: bool) -> StreamConfig:
-    """Return the settings that the client libraries give a new bucket."""
-    return StreamConfig(
-        subjects=[] if is_mirror else [f"$KV.{stream.removeprefix('KV_')}.>"],
-        max_msgs_per_subject=1,
-        discard="new",
-        allow_direct=True,
-        mirror_direct=is_mirror,
-        deny_delete=True,
-        allow_rollup_hdrs=True,
-    )
+    defaults = build_bucket_defaults(declaration.name, is_mirror="mirror" in values) if declaration.is_bucket else {}
+    return replace(StreamConfig(), **(defaults | values))
 
 
 def _choose_account(name: str, with_jetstream: Sequence[str], options: Options) -> str:

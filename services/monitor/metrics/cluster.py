@@ -46,6 +46,8 @@ def collect_router_metrics(report: RouterReport, limit: ObjectLimit, now_s: floa
     yield gauge("natsfleet_expiry_warning_time_seconds", "Unix time at which a renewal is overdue.", rows)
     expected = [({"remote": name}, 1) for name in report.expected_leafnodes]
     yield gauge("natsfleet_leafnode_expected", "An edge site that should be connected; always 1.", expected)
+    revoked = [({"remote": name}, 1) for name in report.revoked_leafnodes]
+    yield gauge("natsfleet_leafnode_revoked", "An edge site that was revoked within two days; always 1.", revoked)
 
 
 def _collect_long_steps(totals: list[LongSteps]) -> Iterator[Metric]:

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.authenticate import effective_limits
-from services.router.auth.connect_options import parse_connect_options
+from services.router.auth.connect_options import ConnectOptions, parse_connect_options
 from services.router.auth.directory import AuthDirectory, UserKind
 from services.router.auth.errors import MalformedConnectError
 from services.router.auth.logins import Login
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
+from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, ConnectionLimits, Rejected
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode
@@ -36,26 +36,41 @@ from services.router.leafnodes.protocol import (
 )
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, PendingLeaf, TransportInfo
 from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
+from services.router.leafnodes.site_rights import (
+    SiteLogin,
+    authorize_site,
+    build_announced_permissions,
+    encode_fixed_interest,
+    is_site_login,
+    refuse_site,
+)
 from services.router.leafnodes.sites import Sites
 from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
+from services.shared.config.site_template import build_site_template
 from services.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
 from services.shared.net.tls import UNPINNED_TEXT, matches_pins
+from services.shared.system.enrolment import SiteRecord
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.quote import quote
 
 
 def format_loop_error(account: str) -> str:
     """Format the error for a detected leafnode loop."""
     return f"Loop detected for leafnode account={quote(account)}. Delaying attempt to reconnect for 30s"
+
+
+def _build_template(policy: LeafPolicy, site: SiteRecord) -> JsonObject | None:
+    return None if policy.edge is None else build_site_template(policy.edge, site.name)
 
 
 class LeafConnectHandler:
@@ -72,7 +87,9 @@ class LeafConnectHandler:
         "_permission_cache",
         "cluster",
         "duplicates",
+        "enrolled",
         "on_connected",
+        "on_site_login",
         "policy",
         "registry",
         "server",
@@ -102,6 +119,10 @@ class LeafConnectHandler:
         self._pending: dict[int, PendingLeaf] = {}
         self._authorized: dict[int, Authorized] = {}
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
+        self.enrolled: dict[int, SiteRecord] = {}
+        """The record with which each connection of an enrolled site has logged in."""
+        self.on_site_login: Callable[[SiteLogin], None] | None = None
+        """Reads the site's record, and then calls `finish_site_login`."""
         self._on_auth_error = core.connect_handler.on_auth_error
         self.shared_domain = SharedDomain(
             apply=self._set_permissions, offer=self._offer_jetstream, defers=not server.jetstream
@@ -120,7 +141,7 @@ class LeafConnectHandler:
 
     def reload(self, policy: LeafPolicy) -> None:
         """Apply a new policy and disconnect leafnodes whose authorization changed."""
-        before, self.policy = self.policy.directory, policy
+        before, self.policy = self.policy, policy
         self._permission_cache.clear()
         for peer in self.registry:
             interval_ns = policy.ping_interval_for(websocket=peer.websocket)
@@ -128,7 +149,8 @@ class LeafConnectHandler:
             if peer.solicited and (account := policy.directory.accounts.get(peer.account)) is not None:
                 self._set_limits(peer.cid, effective_limits(account, policy.directory))
         for cid, authorized in tuple(self._authorized.items()):
-            outcome = self._recheck(cid, authorized, before)
+            is_site = cid in self.enrolled
+            outcome = self._recheck_site(cid, before) if is_site else self._recheck(cid, authorized, before.directory)
             if not isinstance(outcome, Close) and self._default_account_changed(cid, authorized):
                 outcome = Close(err_text=None, close_reason=CloseReason.CLIENT_CLOSED)
             match outcome:
@@ -191,6 +213,16 @@ class LeafConnectHandler:
                 now_ns=self._logins.wall_ns(),
             )
         return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._logins.wall_ns())
+
+    def _recheck_site(self, cid: int, before: LeafPolicy) -> RecheckResult:
+        """A site learns its rights and its template only when it connects."""
+        record, old = self.enrolled[cid], self._authorized[cid]
+        new = authorize_site(record, self.policy, old.connection_type, domain=self.server.domain)
+        if new is None or new.account.name != old.account.name:
+            return SILENT_CLOSE
+        if before.edge != self.policy.edge and _build_template(before, record) != _build_template(self.policy, record):
+            return SILENT_CLOSE
+        return Keep() if new == old else ReplacePermissions(authorized=new)
 
     def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
         """Return whether an anonymous leafnode is bound to an account that is no longer the default."""
@@ -274,16 +306,37 @@ class LeafConnectHandler:
             self._log.error(f"{pending.log_prefix} - {error}")
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
             return True
-        login = Login(
+        if not is_site_login(connect_options):
+            self._logins.start(self._build_login(pending, connect, connect_options))
+        elif self.on_site_login is None:
+            refusal = refuse_site(connect.name, "this node has no `edge` block", is_known=False)
+            self.finish_site_login(SiteLogin(pending, connect, connect_options), refusal)
+        else:
+            self.on_site_login(SiteLogin(pending, connect, connect_options))
+        return True
+
+    def _build_login(self, pending: PendingLeaf, connect: LeafConnect, options: ConnectOptions) -> Login:
+        return Login(
             client=pending,
             # Ignore CONNECT options that apply only to clients.
-            connect_options=replace(connect_options, protocol=1, no_responders=False, account="", new_account=False),
+            connect_options=replace(options, protocol=1, no_responders=False, account="", new_account=False),
             directory=lambda: self.directory,
             admit=partial(self._admit, pending, connect),
             on_rejected=partial(self._on_rejected, pending, connect),
         )
-        self._logins.start(login)
-        return True
+
+    def finish_site_login(self, login: SiteLogin, result: SiteRecord | Rejected) -> None:
+        """Admit or reject an enrolled site, unless its connection has closed meanwhile."""
+        pending, connect = login.pending, login.connect
+        if pending.cid not in self._pending:
+            return
+        outcome: Authorized | Rejected | None = result if isinstance(result, Rejected) else None
+        if isinstance(result, SiteRecord):
+            self.enrolled[pending.cid] = result
+            kind = pending.auth_context.connection_type
+            outcome = authorize_site(result, self.policy, kind, domain=self.server.domain)
+        outcome = outcome or refuse_site(connect.name, "the hub has no account for its sites", is_known=True)
+        self._logins.finish(self._build_login(pending, connect, login.options), outcome)
 
     def register_solicited(self, peer: LeafPeer) -> LeafFailed | None:
         """Register a connection to a hub, or return a failure if it would form a loop or exceed a limit."""
@@ -330,6 +383,7 @@ class LeafConnectHandler:
     def remove(self, cid: int) -> PendingLeaf | None:
         """Stop tracking a closed connection and return its pending state, if any."""
         self._authorized.pop(cid, None)
+        self.enrolled.pop(cid, None)
         self.shared_domain.remove(cid)
         self._logins.on_closed(cid)
         return self._pending.pop(cid, None)
@@ -389,6 +443,8 @@ class LeafConnectHandler:
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
         leaf = self._connection(connect, authorized)
         self._engine.readmit(self._build_handover(connect, authorized, peer, leaf))
+        if peer.cid in self.enrolled:
+            self._engine.send_to_peer(peer.cid, encode_fixed_interest(peer.name))
         shares = self.policy.offers_jetstream and account.is_system and connect.domain == self.server.domain
         if extends := shares and connect.extends_jetstream:
             self._log.info(
@@ -425,6 +481,8 @@ class LeafConnectHandler:
         self, connect: LeafConnect, authorized: Authorized, peer: LeafPeer, leaf: LeafConnection
     ) -> Admission:
         account, limits, granted = authorized.account, authorized.limits, authorized.permissions
+        if (site := self.enrolled.get(peer.cid)) is not None and granted is not None:
+            granted = build_announced_permissions(site.name, granted)
         info = encode_connect_info(
             self.server,
             cluster=self.cluster(),
@@ -433,6 +491,7 @@ class LeafConnectHandler:
             is_system=account.is_system,
             permissions=granted,
             takes_status=connect.sends_status,
+            site_template=None if site is None else _build_template(self.policy, site),
         )
         return replace(
             self.initial_handover(peer.cid, websocket=peer.websocket),
@@ -446,7 +505,7 @@ class LeafConnectHandler:
             system=account.is_system,
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=LeafnodeInfo(connect.cluster.encode(), peer.isolated),
+            leaf=LeafnodeInfo(connect.cluster.encode(), peer.isolated, b"" if site is None else site.name.encode()),
             remote=RemoteServer(
                 peer.remote_name, connect.traces, metadata=peer.metadata.with_authorization(authorized).encode()
             ),

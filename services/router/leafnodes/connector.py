@@ -49,6 +49,7 @@ _DELAYS: Final = (
     ("Loop detected", _LONG_DELAY_S),
     ("remote leafnode has same cluster name", _LONG_DELAY_S),
     ("Permissions Violation", _LONG_DELAY_S),
+    ("Authorization Violation: ", _LONG_DELAY_S),
     ("minimum version required", 5.0),
 )
 """Reconnect delay by error message."""

@@ -23,6 +23,7 @@ from services.router.auth.directory import (
 from services.router.auth.result import Rejected
 from services.router.leafnodes.protocol import LeafConnect
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.config.options.declarations import EdgeOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.handover import TimeoutOverrides
@@ -66,6 +67,7 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
     """Whether this server requests to extend a hub in the same JetStream domain."""
     pinned_certs: tuple[str, ...] = ()
     """The pins of the leafnode listener."""
+    edge: EdgeOptions | None = None
 
     def ping_interval_for(self, *, websocket: bool) -> int:
         """Return a connection's ping interval in nanoseconds. That of the `websocket` block wins where it applies."""
@@ -108,6 +110,7 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
         auth_timeout_ns=leaf_auth_timeout_ns(leafnodes),
         min_version=leafnodes.min_version,
         isolate=leafnodes.isolate,
+        edge=options.fleet.edge,
         pinned_certs=() if leafnodes.tls is None else leafnodes.tls.pinned_certs,
         ping_interval_ns=leafnodes.ping_interval_ns or options.ping_interval_ns,
         ping_max=leafnodes.ping_max if leafnodes.ping_max > 0 else options.ping_max,

@@ -19,6 +19,7 @@ from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.subjects.permission_entries import find_entry_error
 from services.shared.telemetry.redaction import repr_without
 from services.shared.telemetry.release import PRODUCT
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LEAF_PROTOCOL: Final = TRACING_PROTOCOL
@@ -53,6 +54,8 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
     takes_status: bool = False
+    site_template: JsonObject | None = None
+    """The declarations that the hub has for this server, which it has enrolled."""
 
 
 class LeafConnect(Struct, frozen=True, kw_only=True):
@@ -117,6 +120,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
         takes_status=reader.boolean("takes_status"),
+        site_template=template if isinstance(template := values.get("site_template"), dict) else None,
     )
 
 
@@ -190,11 +194,14 @@ def encode_connect_info(
     is_system: bool,
     permissions: Permissions | None,
     takes_status: bool = False,
+    site_template: JsonObject | None = None,
 ) -> bytes:
     """Encode the reply to CONNECT: the bound account and the publish (`export`) and subscribe (`import`) permissions."""
     values: dict[str, Any] = {"connect_info": True, "remote_account": account, "acc_is_sys": is_system}
     if takes_status:
         values["takes_status"] = True
+    if site_template is not None:
+        values["site_template"] = site_template
     if permissions is not None:
         values["import"] = _encode_permission(permissions.subscribe)
         values["export"] = _encode_permission(permissions.publish)

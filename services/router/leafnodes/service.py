@@ -34,13 +34,15 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.links.dial import ErrorReporting, Link
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.urls import LeafUrl
+from services.shared.config.urls import LeafUrl, parse_leaf_url
 from services.shared.engine.native import ForwardingEngine
 from services.shared.net.tls import ChecksFor, no_checks
 from services.shared.system.events import EventClient
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.edge import SITE_USER
+from services.shared.wire.go_json.fields import JsonObject
 
 ERROR_CHARS_MAX: Final = 200
 OFFER_TIMEOUT_S: Final = 3.0
@@ -76,6 +78,7 @@ class LeafnodeService:
         self.acceptor = LeafAcceptor(config=config.listener, connect_handler=connect_handler, engine=engine, log=log)
         self.outages = RemoteOutages()
         self.on_status_wanted: Callable[[LeafPeer], None] = lambda hub: None
+        self.on_template: Callable[[JsonObject], None] = lambda template: None
         self._engine = engine
         self._remotes = config.remotes
         self._log = log
@@ -283,6 +286,8 @@ class LeafnodeService:
             if info.takes_status and peer.spoke:
                 with Boundary(self._log, "the status for the hub"):
                     self.on_status_wanted(peer)
+            if info.site_template is not None and any(parse_leaf_url(url).user == SITE_USER for url in remote.urls):
+                self.on_template(info.site_template)
             if peer.account == self.connect_handler.directory.system_account and self._nursery is not None:
                 self._nursery.start_soon(self._await_offer, cid, info)
         return closed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Container
 from typing import Final, NamedTuple
 
 import msgspec
@@ -114,6 +115,11 @@ class Sites:
     def on_connected_elsewhere(self, *, name: str, account: str, ip: str) -> None:
         """Forget a departure, because another node of the hub now knows more about the site."""
         self._forget(_Key(_lasting_name(name) or ip, account))
+
+    def forget_revoked(self, names: Container[str], account: str) -> None:
+        """Forget the departures of the sites that are not meant to return."""
+        for key in [key for key in self._departed if key.name in names and key.account == account]:
+            self._forget(key)
 
     @property
     def has_departed(self) -> bool:

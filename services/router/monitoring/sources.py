@@ -71,6 +71,8 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     duplicate_leafnodes: Callable[[], list[DuplicateLeafnode]] = list
     connected_sites: Callable[[], list[EdgeSite]] = list
     departed_sites: Callable[[], list[EdgeSite]] = list
+    joined_sites: Callable[[], list[str]] = list
+    revoked_sites: Callable[[], list[str]] = list
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
     siblings: Callable[[], Sequence[Counters]] = tuple
     """The counters of the node's other routers."""

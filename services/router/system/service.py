@@ -77,6 +77,8 @@ class Topology(Struct, frozen=True, kw_only=True):
     duplicate_leafnodes: Callable[[], list[DuplicateLeafnode]]
     connected_sites: Callable[[], list[EdgeSite]] = list
     departed_sites: Callable[[], list[EdgeSite]] = list
+    joined_sites: Callable[[], list[str]] = list
+    revoked_sites: Callable[[], list[str]] = list
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
 
     def route_links(self) -> Links:
@@ -526,6 +528,8 @@ class SystemService:
             duplicate_leafnodes=self._topology.duplicate_leafnodes,
             connected_sites=self._topology.connected_sites,
             departed_sites=self._topology.departed_sites,
+            joined_sites=self._topology.joined_sites,
+            revoked_sites=self._topology.revoked_sites,
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             long_steps=self.long_steps.totals,

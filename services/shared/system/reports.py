@@ -222,6 +222,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     near_limits: list[LimitUse] = []
     missing_gateways: list[str] = []
     expected_leafnodes: list[str] = []
+    revoked_leafnodes: list[str] = []
     metrics_objects_max: int = 0
     """Earlier releases send 0."""
     is_lame_duck: bool = False

@@ -37,6 +37,12 @@ LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
 LEAFNODE_SITES: Final = f"{CLUSTER_PREFIX}LEAFNODES.SITES"
 """Each node's sites, among which the others look for the names of their own."""
 
+SITES_CHANGED: Final = f"{CLUSTER_PREFIX}LEAFNODES.CHANGED"
+"""The record of enrolled sites has changed."""
+
+SITES_CONNECTED: Final = f"{CLUSTER_PREFIX}LEAFNODES.CONNECTED"
+"""Asks each node for the enrolled sites that are connected to it."""
+
 API_CLAIM: Final = f"{CLUSTER_PREFIX}LEADS"
 """The subject of the meta leader's claim. A stream's leader adds the stream's name, and claims in its account."""
 

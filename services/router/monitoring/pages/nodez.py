@@ -82,7 +82,8 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
             for name in dict.fromkeys(each.name for each in gateways)
             if clusters is not None and name != clusters.name and clusters.outbound(name) is None
         ],
-        expected_leafnodes=sorted(options.fleet.expected_leafnodes),
+        expected_leafnodes=sorted({*options.fleet.expected_leafnodes, *sources.joined_sites()}),
+        revoked_leafnodes=sources.revoked_sites(),
         duplicate_leafnodes=sources.duplicate_leafnodes(),
         metrics_objects_max=options.fleet.metrics_objects_max,
         is_lame_duck=sources.is_lame_duck(),

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions, SubjectMapping
     from services.shared.config.options.authorization import ProxiesOptions
     from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
+    from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
@@ -112,26 +113,6 @@ class OtlpOptions(Struct, frozen=True, kw_only=True):
     __repr__ = repr_without("headers")
 
 
-class DeclaredField(Struct, frozen=True):
-    """A field of the JetStream API's stream configuration, with its value in JSON."""
-
-    name: str
-    json: bytes
-    origin: str
-
-
-class StreamDeclaration(Struct, frozen=True, kw_only=True):
-    """A stream that the server creates and updates. Errors start with an `origin`, such as a file and a line."""
-
-    account: str
-    """Empty for the only account that has JetStream."""
-    name: str
-    """The name of the stream, which for a bucket starts with `KV_`."""
-    is_bucket: bool
-    fields: tuple[DeclaredField, ...]
-    origin: str
-
-
 class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
@@ -178,6 +159,10 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """A replica answers gets without asking the others, unless the stream chooses otherwise."""
     streams: tuple[StreamDeclaration, ...] = ()
     buckets: tuple[StreamDeclaration, ...] = ()
+    edge: EdgeOptions | None = None
+    """Set on a hub that enrols edge sites."""
+    template_file: str = ""
+    """The included file in which an enrolled site keeps the declarations that its hub sends."""
 
     __repr__ = repr_without("client_token")
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.shared.config.options.node import DeclaredField, StreamDeclaration
+from services.shared.config.declared_json import BUCKET_PREFIX, DURATION_FIELDS
+from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
 from services.shared.config.schema.jetstream import parse_size
 from services.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
 from services.shared.config.syntax.values import Date
@@ -21,23 +22,27 @@ HISTORY_MAX: Final = 64
 """The number of revisions per key that clients support."""
 _BUCKET_NAME: Final = re.compile(r"[\w-]+", re.ASCII)
 _QUOTED_SIZE: Final = re.compile(r"[0-9]+[KMGT]")
-_BUCKET_PREFIX: Final = "KV_"
 _BUCKET_ALIASES: Final = {"history": "max_msgs_per_subject", "ttl": "max_age", "max_value_size": "max_msg_size"}
-_DURATIONS: Final = ("max_age", "ttl", "duplicate_window", "subject_delete_marker_ttl", "inactive_threshold")
 _SIZES: Final = ("max_bytes", "max_msg_size", "max_value_size")
 
 
 def parse_declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration, ...]:
-    """Convert a map from names to fields. An entry that is `false` withdraws the declaration of an earlier file."""
+    """Convert a map from names to fields."""
     declarations = list[StreamDeclaration]()
-    for key, value in expect_map(entry.value, f"Expected {entry.key} to be a map of names").items():
-        if not value.referenced and value.data is not False:
-            with entry.context.diagnostics.collecting():
-                declarations.append(_declaration(Entry(key, value, entry.context), is_bucket=are_buckets))
+    for each in list_declared(entry):
+        with entry.context.diagnostics.collecting():
+            declarations.append(parse_declaration(each, is_bucket=are_buckets))
     return tuple(declarations)
 
 
-def _declaration(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
+def list_declared(entry: Entry) -> list[Entry]:
+    """Return the entries of a map of names. One that is `false` withdraws the entry of an earlier file."""
+    entries = expect_map(entry.value, f"Expected {entry.key} to be a map of names").items()
+    return [Entry(key, each, entry.context) for key, each in entries if not each.referenced and each.data is not False]
+
+
+def parse_declaration(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
+    """Convert one declaration, whose name is the key of the entry."""
     expect_map(entry.value, f"Expected the declaration of {quote(entry.key)} to be a map")
     entries = _list_entries(entry)
     name = string(entries.pop("name")) if "name" in entries else entry.key
@@ -54,7 +59,7 @@ def _declaration(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
             fields[field] = DeclaredField(name=field, json=encode_json(value), origin=str(each.value.at))
     return StreamDeclaration(
         account=account,
-        name=_BUCKET_PREFIX + name if is_bucket else name,
+        name=BUCKET_PREFIX + name if is_bucket else name,
         is_bucket=is_bucket,
         fields=tuple(fields.values()),
         origin=str(entry.value.at),
@@ -67,7 +72,7 @@ def _list_entries(block: Entry) -> dict[str, Entry]:
 
 def _to_json(entry: Entry) -> object:
     data = entry.value.data
-    if entry.key in _DURATIONS:
+    if entry.key in DURATION_FIELDS:
         return _duration(entry)
     if entry.key in _SIZES:
         if isinstance(data, str) and not _QUOTED_SIZE.fullmatch(data):
@@ -131,12 +136,12 @@ def _bucket_value(entry: Entry, *, field: str, bucket: str) -> object:
 def _name_origin(source: JsonObject) -> JsonObject:
     """The origin of a bucket is a bucket too, and may be named with or without its stream's prefix."""
     name = source.get("name")
-    return source | {"name": _BUCKET_PREFIX + name.removeprefix(_BUCKET_PREFIX)} if isinstance(name, str) else source
+    return source | {"name": BUCKET_PREFIX + name.removeprefix(BUCKET_PREFIX)} if isinstance(name, str) else source
 
 
 def _rename_keys(source: JsonObject, bucket: str) -> JsonObject:
     """Move the keys of another bucket to this one's subjects, unless the source has transforms of its own."""
-    origin = str(source.get("name", "")).removeprefix(_BUCKET_PREFIX)
+    origin = str(source.get("name", "")).removeprefix(BUCKET_PREFIX)
     if origin == bucket:
         return source
     return {"subject_transforms": [{"src": f"$KV.{origin}.>", "dest": f"$KV.{bucket}.>"}]} | source

@@ -11,6 +11,7 @@ from typing import Final, get_args
 from urllib.parse import urlsplit
 
 from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
 from services.shared.config.options.node import (
     BackupGrant,
     ConsoleOptions,
@@ -18,7 +19,6 @@ from services.shared.config.options.node import (
     LinkAddress,
     OtlpOptions,
     RoleLinkOptions,
-    StreamDeclaration,
 )
 from services.shared.config.options.operators import AccountServerOptions
 from services.shared.config.options.tls import TlsOptions
@@ -84,6 +84,12 @@ def _declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration
     from services.shared.config.schema.declarations import parse_declarations  # Lazy import: few nodes have any.
 
     return parse_declarations(entry, are_buckets=are_buckets)
+
+
+def _edge(entry: Entry) -> EdgeOptions | None:
+    from services.shared.config.schema.edge import parse_edge  # Lazy import: only a hub has it.
+
+    return None if entry.value.data is False else parse_edge(entry)
 
 
 def _client_token(entry: Entry) -> str:
@@ -269,4 +275,6 @@ _RULES: Final = table(
     ("account_server", "account_server", parse_account_server),
     ("streams", "streams", partial(_declarations, are_buckets=False)),
     ("buckets", "buckets", partial(_declarations, are_buckets=True)),
+    ("edge", "edge", _edge),
+    ("template_file", "template_file", string),
 )

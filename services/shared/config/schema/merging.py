@@ -27,9 +27,9 @@ CUMULATIVE_BLOCKS: Final = (
     ("mqtt",),
 )
 _UNKNOWN_FLEET_KEYS: Final = "fleet"
-_DECLARATIONS: Final = ("streams", "buckets")
+_DECLARATIONS: Final = ("streams", "buckets", "edge")
 """Their merges cannot be left out, because no release has had them without merging them."""
-_MAPS_OF_NAMES: Final = (*_DECLARATIONS, "metadata")
+_MAPS_OF_NAMES: Final = ("streams", "buckets", "metadata", "groups", "sites")
 """The blocks in `fleet` whose keys are no options, so that their letter case matters."""
 
 

@@ -1,0 +1,174 @@
+"""Carries out the requests of `natsfleet edge`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import aclosing
+from pathlib import Path
+from typing import Final
+
+import trio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.config.compiler import listener_urls
+from services.router.edge.hub_streams import create_hub_streams
+from services.router.edge.records import REPLICAS, SiteRecords
+from services.router.jetstream.client import JetStreamClient
+from services.shared.config.declared_json import build_api_config
+from services.shared.config.options.declarations import EdgeOptions
+from services.shared.config.options.leafnodes import LeafnodesOptions
+from services.shared.config.options.node import Options
+from services.shared.config.site_template import build_site_template, list_hub_streams, list_site_streams
+from services.shared.config.urls import parse_leaf_url
+from services.shared.files.text import TextEncodingError, decode_trimmed_lines
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.system.enrolment import (
+    AddSite,
+    HubDetails,
+    ListSites,
+    RevokeSite,
+    SetGroup,
+    SiteRecord,
+    SiteResponse,
+)
+from services.shared.wire.edge import find_name_error
+from services.shared.wire.quote import quote
+
+PAGE_SITES: Final = 1000
+_CERTIFICATE_END: Final = "-----END CERTIFICATE-----"
+
+
+class EnrolmentError(Exception):
+    """A request is refused. The text says why, and what the operator can do."""
+
+
+class SiteAdmin(Struct, frozen=True, kw_only=True):
+    """Serves one request. Methods raise EnrolmentError or StoreError. `port` is that of the leafnode listener."""
+
+    options: Options
+    edge: EdgeOptions
+    port: int
+    admits_anonymous: bool
+    client: JetStreamClient
+    records: SiteRecords
+
+    async def add(self, request: AddSite) -> SiteResponse:
+        name = self._check_name(request.name)
+        self._check_group(request.group)
+        if not (is_public(request.key, KeyKind.USER) if request.key else request.token_sha256):
+            raise EnrolmentError("the request has neither a user key nor a token")
+        hub = await self._describe_hub(request)
+        if not await self.records.exists():
+            routes = self.options.cluster.routes if self.options.cluster is not None else ()
+            await self.records.create(replicas_min=min(max(len(routes), 1), REPLICAS))
+        now_s = int(time.time())
+        new = SiteRecord(name=name, key=request.key, token_sha256=request.token_sha256, added_s=now_s)
+        new = replace(new, expires_s=0 if request.key else now_s + request.lifetime_s)
+
+        def invite(old: SiteRecord | None) -> SiteRecord:
+            if old is not None and old.key and not old.revoked_s and not request.replaces:
+                raise EnrolmentError(f"{name} has a key already. To give it to another device, add --replace")
+            return replace(new, group=request.group or (old.group if old is not None and not old.revoked_s else ""))
+
+        invite((await self.records.read(name)).record)
+        await create_hub_streams(self.client, hub_streams := list_hub_streams(self.edge, name))
+        return SiteResponse(
+            records=[await self._change(name, invite)],
+            warnings=self._list_warnings(),
+            hub=hub,
+            site_streams=[build_api_config(each) for each in list_site_streams(self.edge, name)],
+            hub_streams=[each.name for each in hub_streams],
+        )
+
+    async def revoke(self, request: RevokeSite) -> SiteResponse:
+        return await self._update(request.name, lambda old: replace(old, revoked_s=old.revoked_s or int(time.time())))
+
+    async def set_group(self, request: SetGroup) -> SiteResponse:
+        self._check_group(request.group)
+        return await self._update(request.name, lambda old: replace(old, group=request.group))
+
+    async def list_sites(self, request: ListSites) -> SiteResponse:
+        page = list[SiteRecord]()
+        if await self.records.exists():
+            async with aclosing(self.records.read_all(after=request.after)) as stored:
+                async for record, seq in stored:
+                    page += [] if record is None else [record]
+                    if len(page) == PAGE_SITES:
+                        return SiteResponse(records=page, after=seq)
+        return SiteResponse(records=page)
+
+    async def _update(self, name: str, change: Callable[[SiteRecord], SiteRecord]) -> SiteResponse:
+        missing = EnrolmentError(f"there is no site {quote(name)}; `natsfleet edge list` shows all")
+
+        def change_existing(old: SiteRecord | None) -> SiteRecord:
+            if old is None:
+                raise missing
+            return change(old)
+
+        if find_name_error(name) or not await self.records.exists():
+            raise missing
+        return SiteResponse(records=[await self._change(name, change_existing)])
+
+    async def _change(self, name: str, change: Callable[[SiteRecord | None], SiteRecord]) -> SiteRecord:
+        while True:
+            old, seq = await self.records.read(name)
+            if (new := change(old)) == old or await self.records.replace(new, seq=seq):
+                return new
+
+    def _check_name(self, name: str) -> str:
+        if error := find_name_error(name):
+            raise EnrolmentError(error)
+        cluster = self.options.cluster.name if self.options.cluster is not None else ""
+        if name in (self.options.js_domain.name, cluster):
+            raise EnrolmentError(f"{name} is the name of the hub's JetStream domain or cluster")
+        return name
+
+    def _check_group(self, group: str) -> None:
+        if group and group not in self.edge.groups:
+            known = ", ".join(sorted(self.edge.groups)) or "none"
+            raise EnrolmentError(f"the edge block has no group {quote(group)}; its groups are: {known}")
+
+    async def _describe_hub(self, request: AddSite) -> HubDetails:
+        listener = self.options.leafnodes or LeafnodesOptions()
+        own = listener_urls(host=listener.host, port=self.port, advertise=listener.advertise)
+        scheme = "nats" if listener.tls is None else "tls"
+        urls = [url if "://" in url else f"{scheme}://{url}" for url in request.urls or own]
+        try:
+            parsed = [parse_leaf_url(url) for url in urls]
+        except ValueError as error:
+            raise EnrolmentError(str(error)) from None
+        if not parsed or any(url.user or url.password is not None for url in parsed):
+            raise EnrolmentError("give --hub the addresses at which the site reaches the hub, without credentials")
+        if not request.allows_plaintext and not all(url.tls for url in parsed):
+            raise EnrolmentError(
+                "without TLS, the site cannot verify the hub, and its token can be read on the way. "
+                "Give the leafnodes block a tls block, or add --no-tls"
+            )
+        return HubDetails(
+            urls=urls,
+            ca_pem=await trio.to_thread.run_sync(_read_ca, self.edge.ca_file) if self.edge.ca_file else "",
+            is_tls_first=listener.tls is not None and listener.tls.handshake_first_delay_ns is not None,
+            template=build_site_template(self.edge, request.name),
+        )
+
+    def _list_warnings(self) -> list[str]:
+        warnings = list[str]()
+        if self.admits_anonymous:
+            warnings.append("the leafnode port also admits servers without credentials, so a revoked site can return")
+        if (tls := (self.options.leafnodes or LeafnodesOptions()).tls) and (tls.verify or tls.verify_and_map):
+            warnings.append("the leafnode port requires a client certificate, which a join token does not provide")
+        return warnings
+
+
+def _read_ca(path: str) -> str:
+    """Return only the certificates, because the file may also have a key."""
+    try:
+        text = decode_trimmed_lines(Path(path).read_bytes())
+    except (OSError, TextEncodingError) as error:
+        raise EnrolmentError(f"cannot read the ca_file of the edge block: {error}") from None
+    blocks = [part.partition(_CERTIFICATE_END) for part in text.split("-----BEGIN CERTIFICATE-----")[1:]]
+    if not blocks or not all(end for _, end, _ in blocks):
+        raise EnrolmentError(f"the ca_file of the edge block, {path}, has no complete PEM certificate")
+    return "".join(f"-----BEGIN CERTIFICATE-----{body}{end}\n" for body, end, _ in blocks)

@@ -1,0 +1,62 @@
+"""Creates the hub's side of the template: its copies of a site's streams, and the origins of the site's mirrors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from services.router.jetstream.client import JetStreamClient, RejectedError, Response, StoreError
+from services.shared.config.declared_json import build_api_config
+from services.shared.config.options.declarations import StreamDeclaration
+from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class StreamInfo(Response):
+    config: JsonObject = msgspec.field(default_factory=dict)
+    """Opaque, because an update must return the other settings unchanged."""
+
+
+class _External(msgspec.Struct):
+    api: str = ""
+    deliver: str = ""
+
+
+class _Source(msgspec.Struct):
+    name: str
+    external: _External = msgspec.field(default_factory=_External)
+
+
+async def find_stream(client: JetStreamClient, name: str) -> StreamInfo | None:
+    """Raise StoreError unless JetStream tells whether the stream exists."""
+    try:
+        return await client.api(f"STREAM.INFO.{name}", None, StreamInfo)
+    except RejectedError as error:
+        if error.err_code != ErrorCode.STREAM_NOT_FOUND:
+            raise
+        return None
+
+
+async def create_hub_streams(client: JetStreamClient, declarations: Iterable[StreamDeclaration]) -> None:
+    """Create those that are missing. Raise StoreError."""
+    for each in declarations:
+        wanted = build_api_config(each)
+        try:
+            if (existing := await find_stream(client, each.name)) is None:
+                await client.api(f"STREAM.CREATE.{each.name}", wanted, Response)
+            elif "sources" in wanted and (adapted := _adapt_source(existing.config, wanted)):
+                await client.api(f"STREAM.UPDATE.{each.name}", adapted, Response)
+        except StoreError as error:
+            raise StoreError(f"cannot set up the hub's stream {each.name}: {error}") from None
+
+
+def _adapt_source(existing: JsonObject, wanted: JsonObject) -> JsonObject | None:
+    """A copy that was made for the shared credential needs the site's deliver prefix. It keeps its position."""
+    (source,) = msgspec.convert(wanted["sources"], list[_Source])
+    entries = msgspec.convert(existing.get("sources") or [], list[JsonObject])
+    for index, each in enumerate(msgspec.convert(entries, list[_Source])):
+        if (each.name, each.external.api) == (source.name, source.external.api):
+            entries[index] = entries[index] | {"external": source.external}
+            return None if each == source else existing | {"sources": entries}
+    raise StoreError(f"it exists, and does not source {source.name} from this site")

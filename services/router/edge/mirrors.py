@@ -1,0 +1,89 @@
+"""Creates the consumers for a site's mirrors. The site has no right to the hub's API, and chooses only where to start."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final, NamedTuple
+
+import msgspec
+
+from services.router.edge.hub_streams import find_stream
+from services.router.jetstream.client import JetStreamClient, RejectedError, Response
+from services.shared.config.units import SECOND
+from services.shared.subjects.tokens import is_valid_literal_subject
+from services.shared.wire.edge import format_downward_prefix, format_mirror_consumer
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+REQUEST_BYTES_MAX: Final = 16 << 10
+TIMEOUT_S: Final = 5.0
+INACTIVE_NS: Final = 10 * SECOND
+
+
+class _Choices(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The fields of a consumer's configuration that the site may set."""
+
+    deliver_subject: str
+    deliver_policy: str = ""
+    opt_start_seq: int = 0
+    opt_start_time: str = ""
+    filter_subject: str = ""
+    filter_subjects: tuple[str, ...] = ()
+    idle_heartbeat: int = 0
+
+
+class _Request(msgspec.Struct, frozen=True):
+    stream_name: str
+    config: _Choices
+
+
+class MirrorResponse(NamedTuple):
+    headers: bytes
+    payload: bytes
+
+
+async def open_mirror(
+    client: JetStreamClient, site: str, allowed: Container[str], body: bytes
+) -> MirrorResponse | None:
+    """Replace the site's consumer on a stream. Return None, or raise StoreError, if JetStream does not respond."""
+    try:
+        return await _open(client, site, allowed, body)
+    except RejectedError as error:
+        details = {"code": 400, "err_code": error.err_code or ErrorCode.BAD_REQUEST, "description": str(error)}
+        kind = "io.nats.jetstream.api.v1.consumer_create_response"
+        return MirrorResponse(b"", msgspec.json.encode({"type": kind, "error": details}))
+
+
+async def _open(client: JetStreamClient, site: str, allowed: Container[str], body: bytes) -> MirrorResponse | None:
+    try:
+        request = decode_json(body, _Request, bytes_max=REQUEST_BYTES_MAX)
+    except InvalidJsonError as error:
+        raise RejectedError(f"this is not the request of a mirror: {error}") from None
+    stream, choices, prefix = request.stream_name, request.config, format_downward_prefix(site)
+    if stream not in allowed:
+        raise RejectedError("the hub's edge block does not let this site mirror the stream")
+    if not (choices.deliver_subject.startswith(f"{prefix}.") and is_valid_literal_subject(choices.deliver_subject)):
+        raise RejectedError(f"the deliver prefix of this site's mirrors must be {prefix}")
+    if (info := await find_stream(client, stream)) is None:
+        raise RejectedError("stream not found", err_code=ErrorCode.STREAM_NOT_FOUND)
+    if info.config.get("retention") != "limits":
+        raise RejectedError("a site can mirror only a stream with limits retention, from which reading removes nothing")
+    name = format_mirror_consumer(site)
+    try:
+        await client.api(f"CONSUMER.DELETE.{stream}.{name}", None, Response)
+    except RejectedError as error:
+        if error.err_code != ErrorCode.CONSUMER_NOT_FOUND:
+            raise
+    config = msgspec.to_builtins(choices) | {
+        "name": name,
+        "ack_policy": "none",
+        "max_deliver": 1,
+        "flow_control": True,
+        "idle_heartbeat": max(choices.idle_heartbeat, SECOND),
+        "inactive_threshold": INACTIVE_NS,
+        "direct": True,
+        "metadata": {"_nats.mirror.domain": site},
+    }
+    payload = msgspec.json.encode({"stream_name": stream, "config": config})
+    found = await client.request(f"{client.api_prefix}CONSUMER.CREATE.{stream}.{name}", payload, timeout_s=TIMEOUT_S)
+    return MirrorResponse(found[0].headers, found[0].payload) if found else None

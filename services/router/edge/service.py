@@ -1,0 +1,294 @@
+"""The hub's side of enrolment: logs sites in by their records, and disconnects them when those change."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import suppress
+from typing import Final, assert_never
+
+import msgspec
+import trio
+
+from services.router.auth.directory import ListenerKind
+from services.router.auth.login_waits import AccountLookup
+from services.router.auth.result import Rejected
+from services.router.edge.admin import EnrolmentError, SiteAdmin
+from services.router.edge.hub_streams import create_hub_streams
+from services.router.edge.mirrors import open_mirror
+from services.router.edge.records import SiteRecords
+from services.router.jetstream.client import JetStreamClient, StoreError
+from services.router.leafnodes.connect_handler import LeafConnectHandler
+from services.router.leafnodes.site_rights import SiteLogin, check_claim, check_record, find_account
+from services.router.lifecycle.core import RouterCore
+from services.router.lifecycle.live_config import LiveConfig
+from services.router.system.peer_requests import PeerRequests
+from services.shared.config.options.declarations import EdgeOptions
+from services.shared.config.site_template import combine_grants, list_hub_streams
+from services.shared.engine.events import Delivery
+from services.shared.engine.messages import Message
+from services.shared.engine.native import MqttEngine
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.process.ticks import find_next_tick
+from services.shared.system import enrolment
+from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
+from services.shared.telemetry.log import About
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.edge import INBOX_PREFIX, MIRROR_API
+from services.shared.wire.internal_subjects import SITES_CHANGED, SITES_CONNECTED
+from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+RESPONSE_TAG: Final = 1 << 47
+MIRROR_TAG: Final = RESPONSE_TAG + 1
+CHECK_INTERVAL_S: Final = 5.0
+"""A node that has missed the announcement of a change finds it within this time."""
+READ_PAUSE_FACTOR: Final = 4
+"""After it has read all records, a node pauses this many times as long, for up to `READ_PAUSE_MAX_S`."""
+READ_PAUSE_MAX_S: Final = 2.0
+REVOKED_REPORT_S: Final = 2 * 86_400
+GATHER_S: Final = 0.5
+MIRROR_REQUESTS_MAX: Final = 16
+"""For each connection. A mirror repeats a request that is dropped."""
+_UNAVAILABLE: Final = "The record of edge sites is unavailable"
+
+
+class _Store:
+    """The router's access to the sites' account, and its last view of all records."""
+
+    def __init__(self, core: RouterCore, account: str) -> None:
+        self.account: Final = account
+        self.number: Final = core.numbers.number(account)
+        inbox = f"{INBOX_PREFIX}{secrets.token_hex(8)}."
+        self.client: Final = JetStreamClient(
+            MqttEngine(core.engine), account=self.number, inbox=inbox, tag=RESPONSE_TAG
+        )
+        self.records: Final = SiteRecords(self.client)
+        self.version: bytes | None = None
+        self.known: dict[str, SiteRecord] = {}
+        core.engine.unsubscribe(MIRROR_TAG)
+        core.engine.subscribe(self.number, f"{MIRROR_API}.CONSUMER.CREATE.>".encode(), MIRROR_TAG)
+
+
+class EdgeService:
+    """Tasks run in `nursery`. `port` is that of the leafnode listener."""
+
+    def __init__(
+        self,
+        core: RouterCore,
+        config: LiveConfig,
+        leafnodes: LeafConnectHandler,
+        peers: PeerRequests,
+        nursery: trio.Nursery,
+        *,
+        lookup: AccountLookup,
+        port: int,
+    ) -> None:
+        self._core = core
+        self._config = config
+        self._leafnodes = leafnodes
+        self._peers = peers
+        self._nursery = nursery
+        self._lookup = lookup
+        self._port = port
+        self._store: _Store | None = None
+        self._changed = trio.Event()
+        self._mirror_requests: dict[int, int] = {}
+        self._mirror_locks: dict[str, trio.Lock] = {}
+        self._provided: dict[str, EdgeOptions] = {}
+        """For each site, the template whose hub streams are known to exist."""
+        self._providing = trio.StrictFIFOLock()
+        leafnodes.on_site_login = lambda login: nursery.start_soon(self._log_in, login, name="site login")
+        peers.subscribe(SITES_CHANGED, lambda _: self._changed.set())
+        peers.serve(SITES_CONNECTED, self._report_connected)
+        subject = f"$SYS.REQ.SERVER.{peers.server_id}.{enrolment.ENDPOINT}"
+        peers.serve(subject, lambda request: nursery.start_soon(self._serve, request, name="edge request"))
+        nursery.start_soon(self._follow_records, name="edge sites")
+
+    def list_joined(self) -> list[str]:
+        """Return the sites that should be connected."""
+        known = {} if self._store is None or self._leafnodes.policy.edge is None else self._store.known
+        return [name for name, each in known.items() if each.joined_s and not each.revoked_s]
+
+    def list_revoked(self) -> list[str]:
+        """Return the sites that were revoked so recently that an alert could still miss them."""
+        known, since_s = {} if self._store is None else self._store.known, time.time() - REVOKED_REPORT_S
+        return [name for name, each in known.items() if each.revoked_s > since_s]
+
+    def on_message(self, message: Delivery) -> bool:
+        """Return False if the message is for another component."""
+        if message.tag == RESPONSE_TAG and self._store is not None:
+            self._store.client.on_response(message)
+        elif message.tag == MIRROR_TAG and message.reply and message.sender in self._leafnodes.enrolled:
+            count = self._mirror_requests.get(message.sender, 0)
+            if count < MIRROR_REQUESTS_MAX:
+                self._mirror_requests[message.sender] = count + 1
+                self._nursery.start_soon(self._serve_mirror, message, name="site mirror")
+        return message.tag in (RESPONSE_TAG, MIRROR_TAG)
+
+    def _require_edge(self) -> EdgeOptions:
+        if (edge := self._leafnodes.policy.edge) is None:
+            raise EnrolmentError("this node's fleet block has no edge block")
+        return edge
+
+    async def _open_store(self, *, looks_up: bool = True) -> _Store:
+        """Raise EnrolmentError if the sites have no account."""
+        edge, directory = self._require_edge(), self._leafnodes.directory
+        is_missing = edge.account not in directory.accounts and is_public(edge.account, KeyKind.ACCOUNT)
+        if is_missing and directory.has_resolver and looks_up:
+            await self._lookup.wait_for(edge.account)
+        if (account := find_account(edge, self._leafnodes.directory)) is None:
+            raise EnrolmentError(f"the edge block's account {quote(edge.account)} is unknown, or is the system account")
+        if self._store is None or self._store.account != account.name:
+            self._store, self._provided = _Store(self._core, account.name), {}
+        return self._store
+
+    # Logins.
+
+    async def _log_in(self, login: SiteLogin) -> None:
+        cid, name, engine = login.pending.cid, login.connect.name, self._core.engine
+
+        def abort() -> None:
+            engine.close(cid, CloseReason.INTERNAL_ERROR, errors.INTERNAL_ERROR)
+
+        with Boundary(self._core.log, "the login of a site", on_failure=abort):
+            try:
+                result = check_claim(login) or await self._check_record(login)
+            except (EnrolmentError, StoreError) as error:
+                text = f"Cannot check edge site {quote(name)}: {error}"
+                result = Rejected(err_text=_UNAVAILABLE, close_reason=CloseReason.AUTHENTICATION_FAILURE, log_text=text)
+            self._leafnodes.finish_site_login(login, result)
+            if isinstance(result, SiteRecord):
+                await self._provide_streams(name)
+
+    async def _check_record(self, login: SiteLogin) -> SiteRecord | Rejected:
+        """Every login reads the record anew, so a node that is cut off from the others admits no revoked site."""
+        store = await self._open_store()
+        while True:
+            old, seq = await store.records.read(login.connect.name)
+            new = check_record(login, old, time.time())
+            if store is not self._store:
+                raise EnrolmentError("the account of the sites has changed")
+            if isinstance(new, Rejected) or new == old:
+                return new
+            if await store.records.replace(new, seq=seq):
+                self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {new.key}")
+                self._announce_change()
+
+    async def _provide_streams(self, site: str) -> None:
+        """Create the hub streams that the template has gained since the site was added."""
+        async with self._providing:
+            try:
+                store, edge = await self._open_store(), self._require_edge()
+                if self._provided.get(site) is not edge:
+                    await create_hub_streams(store.client, list_hub_streams(edge, site))
+                    self._provided[site] = edge
+            except (EnrolmentError, StoreError) as error:
+                self._core.log.warn(f"Edge site {quote(site)} may lack a stream at the hub: {error}")
+
+    async def _serve_mirror(self, request: Delivery) -> None:
+        with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):
+            if (site := self._leafnodes.enrolled.get(request.sender)) is not None:
+                # The requests of one site replace each other's consumers, so the last one must finish last.
+                async with self._mirror_locks.setdefault(site.name, trio.Lock()):
+                    store, grant = await self._open_store(), combine_grants(self._require_edge(), site.name, site.group)
+                    if response := await open_mirror(store.client, site.name, grant.mirror, request.payload):
+                        message = Message(request.account, request.reply, response.payload, b"", response.headers)
+                        self._core.engine.publish([message])
+        if count := self._mirror_requests.pop(request.sender) - 1:
+            self._mirror_requests[request.sender] = count
+
+    # Changes of the records.
+
+    def _announce_change(self) -> None:
+        self._changed.set()
+        self._peers.send(SITES_CHANGED, b"", reply="")
+
+    async def _follow_records(self) -> None:
+        is_first = True
+        while True:
+            self._changed, started_s = trio.Event(), trio.current_time()
+            with Boundary(self._core.log, "the record of sites"), suppress(EnrolmentError, StoreError):
+                await self._compare(await self._open_store(looks_up=is_first))
+            is_first = False
+            await trio.sleep(min(READ_PAUSE_FACTOR * (trio.current_time() - started_s), READ_PAUSE_MAX_S))
+            with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
+                await self._changed.wait()
+
+    async def _compare(self, store: _Store) -> None:
+        """Close the connections whose records have changed. A site that may stay then logs in again."""
+        if (version := await store.records.read_version()) is None:
+            return
+        if version != store.version:
+            known = {record.name: record async for record, _ in store.records.read_all() if record is not None}
+            store.version, store.known = version, known
+        enrolled = self._leafnodes.enrolled
+        for cid, record in [(cid, each) for cid, each in enrolled.items() if store.known.get(each.name) != each]:
+            # The login may be newer than the view.
+            if (current := (await store.records.read(record.name)).record) != record:
+                is_revoked = current is None or bool(current.revoked_s) or current.key != record.key
+                text = f"{errors.AUTHORIZATION_VIOLATION}: the site has been revoked" if is_revoked else None
+                self._core.engine.close(
+                    cid, CloseReason.CREDENTIALS_REVOKED if text else CloseReason.CLIENT_CLOSED, text
+                )
+                self._changed.set()
+        self._leafnodes.sites.forget_revoked(
+            {name for name, each in store.known.items() if each.revoked_s}, store.account
+        )
+
+    # Requests of `natsfleet edge`.
+
+    async def _serve(self, message: Delivery) -> None:
+        response = SiteResponse(error=DESCRIPTION)
+        with Boundary(self._core.log, "a request about edge sites"):
+            try:
+                request: SiteRequest = decode_json(message.payload, SiteRequest)
+                response = await self._answer(request)
+            except (EnrolmentError, StoreError, InvalidJsonError) as error:
+                response = SiteResponse(error=str(error))
+        if message.reply:
+            self._peers.respond(message, msgspec.json.encode(response))
+
+    async def _answer(self, request: SiteRequest) -> SiteResponse:
+        store = await self._open_store()
+        admin = SiteAdmin(
+            options=self._config.options,
+            edge=self._require_edge(),
+            port=self._port,
+            admits_anonymous=not self._leafnodes.directory.listeners[ListenerKind.LEAF].auth_advertised,
+            client=store.client,
+            records=store.records,
+        )
+        match request:
+            case enrolment.ListSites():
+                return await admin.list_sites(request)
+            case enrolment.ListConnected():
+                return await self._gather_connected()
+            case enrolment.AddSite():
+                response, action = await admin.add(request), "has been added"
+            case enrolment.RevokeSite():
+                response, action = await admin.revoke(request), "has been revoked"
+            case enrolment.SetGroup():
+                response, action = await admin.set_group(request), f"is now in group {quote(request.group)}"
+            case _:
+                assert_never(request)
+        self._log(store, f"Edge site {quote(request.name)} {action}")
+        self._announce_change()
+        return response
+
+    def _list_connected(self) -> dict[str, str]:
+        return {each.name: self._leafnodes.server.server_name for each in self._leafnodes.enrolled.values()}
+
+    def _report_connected(self, request: Delivery) -> None:
+        self._peers.respond(request, msgspec.json.encode(self._list_connected()))
+
+    async def _gather_connected(self) -> SiteResponse:
+        connected = self._list_connected()
+        for payload in await self._peers.gather(SITES_CONNECTED, b"", timeout_s=GATHER_S, is_last=lambda _: False):
+            connected |= self._peers.decode(payload, dict[str, str]) or {}
+        return SiteResponse(connected=connected)
+
+    def _log(self, store: _Store, text: str) -> None:
+        self._core.log.info(text, About(store.account))

@@ -1,0 +1,158 @@
+"""Decides whether a leafnode is the enrolled site that it claims to be, and what it may do (docs/design/edge.md)."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.authenticate import effective_limits
+from services.router.auth.connect_options import ConnectOptions
+from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind, User, UserKind
+from services.router.auth.result import Authorized, Rejected, UserIdentity, min_limit
+from services.router.leafnodes.policy import LeafPolicy
+from services.router.leafnodes.protocol import LeafConnect
+from services.router.leafnodes.registry import PendingLeaf
+from services.shared.config.declared_json import BUCKET_PREFIX
+from services.shared.config.options.declarations import EdgeOptions, SiteGrant
+from services.shared.config.site_template import combine_grants
+from services.shared.identity.nkeys import KeyKind, decode_signature, is_public, verify
+from services.shared.identity.permissions import UNLIMITED, Permissions, ResponsePermission, SubjectPermission
+from services.shared.system.enrolment import SiteRecord, hash_secret
+from services.shared.wire import edge as subjects
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.quote import quote
+
+SUBSCRIPTIONS_MAX: Final = 10_000
+"""How many of a site's subscriptions the hub keeps. Those outside its rights do not count."""
+_NEVER: Final = (f"{subjects.RECORDS_PREFIX}>", f"{subjects.INBOX_PREFIX}>")
+
+
+class SiteLogin(Struct, frozen=True):
+    """The CONNECT of a leafnode that claims to be an enrolled site."""
+
+    pending: PendingLeaf
+    connect: LeafConnect
+    options: ConnectOptions
+
+
+def is_site_login(options: ConnectOptions) -> bool:
+    """A URL without a password makes nats-server send its user as a token."""
+    return subjects.SITE_USER in (options.user, options.auth_token)
+
+
+def refuse_site(name: str, cause: str, *, is_known: bool) -> Rejected:
+    """Only a device that has the site's token or key is told the cause."""
+    return Rejected(
+        err_text=f"{errors.AUTHORIZATION_VIOLATION}: {cause}" if is_known else errors.AUTHORIZATION_VIOLATION,
+        close_reason=CloseReason.AUTHENTICATION_FAILURE,
+        log_text=f"authentication error - Edge site {quote(name[: subjects.NAME_CHARS_MAX])}: {cause}",
+    )
+
+
+def check_claim(login: SiteLogin) -> Rejected | None:
+    """Make the checks that need no record."""
+    connect, options = login.connect, login.options
+    signature = decode_signature(options.sig)
+    if error := subjects.find_name_error(connect.name):
+        return refuse_site(connect.name, error, is_known=False)
+    if not (
+        signature is not None
+        and is_public(options.nkey, KeyKind.USER)
+        and verify(options.nkey, message=login.pending.nonce, signature=signature)
+    ):
+        return refuse_site(connect.name, "it has not signed the nonce with an nkey", is_known=False)
+    if connect.is_hub or not {connect.domain, connect.cluster} <= {"", connect.name}:
+        cause = "an enrolled site is one server, and not a hub, whose domain and cluster name equal its name"
+        return refuse_site(connect.name, cause, is_known=True)
+    return None
+
+
+def check_record(login: SiteLogin, record: SiteRecord | None, now_s: float) -> SiteRecord | Rejected:
+    """Return the record as it must be stored before the site is admitted. The claim must have been checked."""
+    name, key = login.connect.name, login.options.nkey
+    if record is None:
+        return refuse_site(name, "it has not been added", is_known=False)
+    if key != record.key and not hmac.compare_digest(hash_secret(login.options.password), record.token_sha256):
+        return refuse_site(name, "it has neither the site's key nor its latest join token", is_known=False)
+    if record.revoked_s:
+        return refuse_site(name, "the site has been revoked", is_known=True)
+    if record.key not in ("", key):
+        return refuse_site(name, "another device has used the join token", is_known=True)
+    if record.find_state(now_s) == "expired":
+        return refuse_site(name, "the join token has expired", is_known=True)
+    return replace(record, key=key, joined_s=record.joined_s or int(now_s))
+
+
+def find_account(edge: EdgeOptions, directory: AuthDirectory) -> Account | None:
+    """In operator mode, `account` may also be the name in the JWT of exactly one loaded account."""
+    account = directory.accounts.get(edge.account)
+    if account is None and directory.operator_mode:
+        named = [each for each in directory.accounts.values() if each.label == edge.account]
+        account = named[0] if len(named) == 1 else None
+    return None if account is None or account.is_system else account
+
+
+def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType, *, domain: str) -> Authorized | None:
+    """Return None if the hub has no account for sites. `domain` is the hub's."""
+    if policy.edge is None or (account := find_account(policy.edge, policy.directory)) is None:
+        return None
+    permissions = _build_permissions(record.name, combine_grants(policy.edge, record.name, record.group), domain)
+    limits = effective_limits(account, policy.directory)
+    return Authorized(
+        account=account,
+        identity=UserIdentity(nkey=record.key),
+        user=User(kind=UserKind.NKEY, name=record.key, account=account.name, permissions=permissions),
+        limits=replace(limits, max_subscriptions=min_limit(limits.max_subscriptions, SUBSCRIPTIONS_MAX)),
+        listener=ListenerKind.LEAF,
+        connection_type=kind,
+    )
+
+
+def _build_permissions(site: str, grant: SiteGrant, domain: str) -> Permissions:
+    # The long forms of ack subjects have more tokens than any that a stream with the site's name has at the hub.
+    ack = f"$JS.ACK.{site}.*.*.*"
+    subscribe = (
+        f"{subjects.format_downward_prefix(site)}.>",
+        f"{subjects.format_site_reply_prefix(site)}.>",
+        f"$JS.{site}.API.>",
+        f"{ack}.*.*.*.*.*",
+        f"{ack}.*.*.*.*.*.>",
+        f"{ack}.HOLD",
+        f"$JS.FC.{site}.*.*.*.*",
+        # No leafnode gets these live. An account that restricts reads needs them for the mirror.
+        *(f"$KV.{name.removeprefix(BUCKET_PREFIX)}.>" for name in grant.mirror if name.startswith(BUCKET_PREFIX)),
+        *grant.subscribe,
+    )
+    publish = (f"{subjects.format_upward_prefix(site)}.>", *_list_mirror_subjects(site, grant, domain), *grant.publish)
+    return Permissions(
+        publish=SubjectPermission(allow=publish, deny=_NEVER),
+        subscribe=SubjectPermission(allow=subscribe, deny=_NEVER),
+        responses=ResponsePermission(max_msgs=UNLIMITED),
+    )
+
+
+def _list_mirror_subjects(site: str, grant: SiteGrant, domain: str) -> Iterator[str]:
+    # The router refuses a stream that the site may not mirror, with an error that the mirror shows.
+    yield f"{subjects.MIRROR_API}.CONSUMER.CREATE.>"
+    consumer = subjects.format_mirror_consumer(site)
+    for stream in grant.mirror:
+        for scope in (stream, f"{domain or '_'}.*.{stream}"):
+            yield f"$JS.FC.{scope}.{consumer}.*"
+            yield f"$JS.ACK.{scope}.{consumer}.HOLD"
+
+
+def build_announced_permissions(site: str, granted: Permissions) -> Permissions:
+    """Return what the site is told. It must take replies on any subject, and the engine narrows its interest."""
+    publish = granted.publish or SubjectPermission()
+    allow = (*(publish.allow or ()), f"{subjects.format_hub_reply_prefix(site)}.>")
+    return Permissions(publish=replace(publish, allow=allow))
+
+
+def encode_fixed_interest(site: str) -> bytes:
+    """Return the interest that no subscription at the hub stands for."""
+    return f"LS+ {subjects.format_hub_reply_prefix(site)}.>\r\nLS+ {subjects.MIRROR_API}.CONSUMER.CREATE.>\r\n".encode()

@@ -1,0 +1,113 @@
+"""Schema of `fleet { edge }`: the rights and the streams of the sites that a hub enrols."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from services.shared.config.options.declarations import EdgeOptions, SiteGrant, SiteStream
+from services.shared.config.schema.declarations import list_declared, parse_declaration
+from services.shared.config.schema.rules import Entry, expect_map, read_record, string, table
+from services.shared.config.site_template import SITE_PLACEHOLDER, TEMPLATE_BYTES_MAX, build_site_template
+from services.shared.config.syntax.values import Value
+from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
+from services.shared.wire.edge import NAME_CHARS_MAX, find_name_error
+from services.shared.wire.quote import quote
+
+_HUB_ONLY: Final = ("name", "account", "sources", "mirror")
+"""The fields of the hub's stream that follow from the template."""
+
+
+def parse_edge(entry: Entry) -> EdgeOptions:
+    edge = read_record(entry, EdgeOptions(), _RULES, expected="Expected edge to be a map, or false")
+    if len(json.dumps(build_site_template(edge, "x" * NAME_CHARS_MAX))) > TEMPLATE_BYTES_MAX:
+        raise entry.error(f"the streams and buckets of edge exceed {TEMPLATE_BYTES_MAX >> 10} KiB of JSON")
+    return edge
+
+
+def _texts(entry: Entry) -> tuple[str, ...]:
+    data = entry.value.data
+    texts = [each.data for each in data] if isinstance(data, list) else [data]
+    if not all(isinstance(text, str) for text in texts):
+        raise entry.error(f"{entry.key} must be a text or an array of them")
+    for text in map(str, texts):
+        if "{{" in text.replace(SITE_PLACEHOLDER, ""):
+            raise entry.error(f"the only placeholder is {SITE_PLACEHOLDER}, got {quote(text)}")
+    return tuple(map(str, texts))
+
+
+def _subjects(entry: Entry) -> tuple[str, ...]:
+    for subject in (subjects := _texts(entry)):
+        if not is_valid_subject(subject) or subject.split() != [subject]:
+            raise entry.error(f"{quote(subject)} is not a valid subject")
+    return subjects
+
+
+def _check_stream_name(entry: Entry, name: str) -> str:
+    if "." in name or not is_valid_literal_subject(name) or name.split() != [name]:
+        raise entry.error(f"{quote(name)} is not the name of a stream")
+    return name
+
+
+def _stream_names(entry: Entry) -> tuple[str, ...]:
+    return tuple(_check_stream_name(entry, name) for name in _texts(entry))
+
+
+def _grants(entry: Entry, *, are_sites: bool) -> Mapping[str, SiteGrant]:
+    grants = dict[str, SiteGrant]()
+    for each in list_declared(entry):
+        if are_sites and (error := find_name_error(each.key)):
+            raise each.error(error)
+        grants[each.key] = read_record(each, SiteGrant(), _GRANT_RULES, expected=f"Expected {each.key} to be a map")
+    return grants
+
+
+def _template(entry: Entry, *, are_buckets: bool) -> tuple[SiteStream, ...]:
+    streams = list[SiteStream]()
+    for each in list_declared(entry):
+        with entry.context.diagnostics.collecting():
+            streams.append(_site_stream(each, is_bucket=are_buckets))
+    return tuple(streams)
+
+
+def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
+    block = expect_map(entry.value, f"Expected the declaration of {quote(entry.key)} to be a map")
+    own = Value({key: value for key, value in block.items() if key.lower() != "hub"}, entry.value.at)
+    site = parse_declaration(Entry(entry.key, own, entry.context), is_bucket=is_bucket)
+    if site.account:
+        raise entry.error("a stream of the template has no account; edge has one for all")
+    origin = ""
+    for field in site.fields:
+        if field.name == "mirror":
+            mirror = json.loads(field.json)
+            if not isinstance(mirror, dict) or not isinstance(mirror.get("name"), str) or "external" in mirror:
+                raise entry.error("a mirror in the template has the name of the hub's stream, and no domain")
+            origin = _check_stream_name(entry, mirror["name"])
+    fields = next((value for key, value in block.items() if key.lower() == "hub"), None)
+    if fields is None or fields.data is False:
+        return SiteStream(site, None, origin)
+    if is_bucket and not origin:
+        raise entry.error("a bucket can have a hub block only if it is a mirror")
+    for key in expect_map(fields, "Expected hub to be a map, or false"):
+        if key.lower() in _HUB_ONLY:
+            raise entry.error(f"a hub block cannot set {key}")
+    hub = parse_declaration(Entry(entry.key, fields, entry.context), is_bucket=is_bucket)
+    return SiteStream(site, hub, origin)
+
+
+_GRANT_RULES: Final = table(
+    ("publish", "publish", _subjects), ("subscribe", "subscribe", _subjects), ("mirror", "mirror", _stream_names)
+)
+_RULES: Final = table(
+    ("account", "account", string),
+    ("ca_file", "ca_file", string),
+    ("publish", "grant.publish", _subjects),
+    ("subscribe", "grant.subscribe", _subjects),
+    ("mirror", "grant.mirror", _stream_names),
+    ("groups", "groups", partial(_grants, are_sites=False)),
+    ("sites", "sites", partial(_grants, are_sites=True)),
+    ("streams", "streams", partial(_template, are_buckets=False)),
+    ("buckets", "buckets", partial(_template, are_buckets=True)),
+)

@@ -1,0 +1,81 @@
+"""Applies the hub's template to one edge site."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.shared.config.declared_json import build_fleet_block
+from services.shared.config.options.declarations import DeclaredField, EdgeOptions, SiteGrant, StreamDeclaration
+from services.shared.wire.edge import MIRROR_API, format_downward_prefix, format_upward_prefix
+from services.shared.wire.go_json.fields import JsonObject
+
+SITE_PLACEHOLDER: Final = "{{site()}}"
+TEMPLATE_BYTES_MAX: Final = 32 << 10
+"""The hub sends a site its template in one INFO line."""
+
+
+def combine_grants(edge: EdgeOptions, site: str, group: str) -> SiteGrant:
+    """Return what the template, the site's group and its own entry allow."""
+    own = SiteGrant(mirror=tuple(each.origin for each in edge.template if each.origin))
+    grants = (own, edge.grant, edge.groups.get(group, SiteGrant()), edge.sites.get(site, SiteGrant()))
+
+    def combine(*lists: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(text.replace(SITE_PLACEHOLDER, site) for each in lists for text in each))
+
+    return SiteGrant(
+        publish=combine(*(each.publish for each in grants)),
+        subscribe=combine(*(each.subscribe for each in grants)),
+        mirror=combine(*(each.mirror for each in grants)),
+    )
+
+
+def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
+    """Return the streams and buckets that the site has."""
+    external = {"api": MIRROR_API, "deliver": format_downward_prefix(site)}
+    streams = list[StreamDeclaration]()
+    for each in edge.template:
+        declaration = each.site
+        if each.origin:
+            mirror = next(json.loads(field.json) for field in declaration.fields if field.name == "mirror")
+            declaration = _set_field(declaration, "mirror", mirror | {"external": external})
+        streams.append(_fill_in(declaration, site))
+    return streams
+
+
+def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
+    """Return the hub's copies of the site's streams, and the origins of its mirrors."""
+    external = {"api": f"$JS.{site}.API", "deliver": format_upward_prefix(site)}
+    streams = dict[str, StreamDeclaration]()
+    for each in edge.template:
+        if each.hub is not None:
+            hub = replace(each.hub, name=each.origin or f"{each.site.name}_{site}")
+            if not each.origin:
+                hub = _set_field(hub, "sources", [{"name": each.site.name, "external": external}])
+            streams[hub.name] = _fill_in(hub, site)
+    return list(streams.values())
+
+
+def build_site_template(edge: EdgeOptions, site: str) -> JsonObject:
+    """Return the template in the form that the hub sends."""
+    return build_fleet_block(list_site_streams(edge, site))
+
+
+def format_template_file(template: JsonObject) -> str:
+    """Return the file that a site includes. Whatever else the hub has sent, it sets only declarations."""
+    block = {key: template.get(key, {}) for key in ("streams", "buckets")}
+    text = json.dumps(block, indent=2, sort_keys=True, ensure_ascii=False)
+    return f"# The hub replaces this file. Put the site's own settings into site.conf.\nfleet: {text}\n"
+
+
+def _set_field(declaration: StreamDeclaration, name: str, value: object) -> StreamDeclaration:
+    others = (each for each in declaration.fields if each.name != name)
+    return replace(declaration, fields=(*others, DeclaredField(name, json.dumps(value).encode(), declaration.origin)))
+
+
+def _fill_in(declaration: StreamDeclaration, site: str) -> StreamDeclaration:
+    placeholder, name = SITE_PLACEHOLDER.encode(), site.encode()
+    fields = tuple(replace(each, json=each.json.replace(placeholder, name)) for each in declaration.fields)
+    return replace(declaration, name=declaration.name.replace(SITE_PLACEHOLDER, site), fields=fields)

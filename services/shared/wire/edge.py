@@ -1,0 +1,53 @@
+"""The names and subjects of enrolled edge sites (docs/design/edge.md)."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+SITE_USER: Final = "$EDGE"
+"""The user in the CONNECT of an enrolled site. Its password is the secret of its join token."""
+MIRROR_API: Final = "$JS.EDGE.API"
+"""The API prefix under which a site's mirrors ask for their consumers. The hub's router serves it."""
+RECORDS_STREAM: Final = "$EDGE_sites"
+RECORDS_PREFIX: Final = "$EDGE_SITES."
+INBOX_PREFIX: Final = "$EDGE_INBOX."
+NAME_CHARS_MAX: Final = 64
+
+_NAME: Final = re.compile(rf"[A-Za-z0-9][\w-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
+_RESERVED: Final = ("ACK", "API", "EDGE", "EVENT", "FC", "M", "S", "SNAPSHOT")
+"""A site's name is its JetStream domain, and these tokens have another meaning after `$JS.`."""
+
+
+def find_name_error(name: str) -> str | None:
+    """Return why a text cannot name a site."""
+    if not _NAME.fullmatch(name):
+        return (
+            f"the name of a site has 1 to {NAME_CHARS_MAX} letters, digits, - and _, and starts with a letter or digit"
+        )
+    return f"JetStream reserves the name {name}" if name in _RESERVED else None
+
+
+def format_upward_prefix(site: str) -> str:
+    """Return the deliver prefix of the hub's sources."""
+    return f"$EDGE.{site}.up"
+
+
+def format_downward_prefix(site: str) -> str:
+    """Return the deliver prefix of the site's mirrors."""
+    return f"$EDGE.{site}.down"
+
+
+def format_site_reply_prefix(site: str) -> str:
+    """Return what the engine puts before the reply subjects that it gets from the site."""
+    return f"$EDGE.{site}.reply"
+
+
+def format_hub_reply_prefix(site: str) -> str:
+    """Return what the engine puts before the reply subjects that it sends to the site."""
+    return f"$EDGE.{site}.hub"
+
+
+def format_mirror_consumer(site: str) -> str:
+    """Return the name of the one consumer that the site has on each stream that it mirrors."""
+    return f"EDGE_{site}"

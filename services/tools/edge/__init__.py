@@ -1,0 +1,1 @@
+"""`natsfleet edge`: enrols edge sites at a hub, and sets a site up."""

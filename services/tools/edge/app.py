@@ -1,0 +1,133 @@
+"""The command line of `natsfleet edge`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from services.shared.client.client import connect
+from services.shared.client.settings import add_connection_options
+from services.shared.config.units import SECOND, DurationError, parse_duration_ns
+from services.shared.process.command_line import EXIT_CODES, add_json_option, command_parser, format_epilog
+from services.shared.process.local_nodes import DATA_DIR_VARIABLE
+from services.shared.system.enrolment import AddSite
+from services.tools.admin import choose_connection
+from services.tools.command import run_command
+from services.tools.edge import hub
+from services.tools.edge.join import set_up_site
+from services.tools.edge.site_files import SITE_FILE
+
+HUB_VARIABLE: Final = "NATSFLEET_HUB"
+LIFETIME_MAX_DAYS: Final = 365
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code. `join` replaces this process with the server."""
+    split = arguments.index("--") if "--" in arguments and arguments[0] == "join" else len(arguments)
+    options = _build_parser().parse_args(arguments[:split])
+    program = f"natsfleet edge {options.action}"
+    if options.action != "join":
+        return run_command(program, lambda: asyncio.run(_manage(options)), as_json=options.json)
+    directory = options.dir.absolute()
+    config = str(directory / SITE_FILE)
+    code = run_command(
+        program, lambda: {"name": set_up_site(directory, options.token), "config": config}, as_json=options.json
+    )
+    if code or options.no_start:
+        return code
+    # The launcher starts the interpreter with flags of its own.
+    launcher = sys.orig_argv[: len(sys.orig_argv) - len(sys.argv) + 1]
+    os.execv(sys.executable, [*launcher, "server", "-c", config, *arguments[split + 1 :]])
+
+
+def _build_parser() -> argparse.ArgumentParser:
+    parser = command_parser(
+        "natsfleet edge",
+        "Enrols edge sites. `join` runs at a site. The other actions run beside a node of the hub, or as a system user.",
+        example="natsfleet edge add store7 --hub hub.example.com:7422",
+    )
+    actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
+
+    def add_action(name: str, text: str, *, example: str) -> argparse.ArgumentParser:
+        epilog = format_epilog(example=f"natsfleet edge {name} {example}", exit_codes=EXIT_CODES)
+        action = actions.add_parser(
+            name,
+            help=text,
+            description=f"{text[0].upper()}{text[1:]}.",
+            epilog=epilog,
+            formatter_class=parser.formatter_class,
+        )
+        add_json_option(action)
+        if name != "join":
+            add_connection_options(action, as_system_user=True)
+        return action
+
+    add = add_action("add", "add a site, and print the command that it runs", example="store7 --group shops")
+    add.add_argument("name", metavar="NAME", help="the site's server name and JetStream domain")
+    add.add_argument(
+        "--hub",
+        default=os.environ.get(HUB_VARIABLE, ""),
+        metavar="HOST:PORT,...",
+        help=f"the leafnode ports as the site reaches them (default: ${HUB_VARIABLE}, or the node's own address)",
+    )
+    add.add_argument("--group", default="", help="a group of the hub's edge block, whose rights the site gets as well")
+    add.add_argument(
+        "--expires", type=_parse_lifetime, default="24h", metavar="DURATION", help="of the token (default: 24h)"
+    )
+    add.add_argument("--replace", action="store_true", help="take the site away from the device that has it")
+    add.add_argument("--no-tls", action="store_true", help="allow a hub that the site cannot verify")
+    add.add_argument("--nats-server", type=Path, metavar="DIR", help="write the files for a site that runs nats-server")
+    add_action("list", "list the sites and their states", example="--json")
+    revoke = add_action("revoke", "disconnect a site, and refuse its key and its token", example="store7")
+    revoke.add_argument("name", metavar="NAME")
+    group = add_action("group", "move a site to another group", example="store7 shops")
+    group.add_argument("name", metavar="NAME")
+    group.add_argument("group", metavar="GROUP", help='a group of the edge block, or "" for none')
+    join = add_action(
+        "join", "enrol this machine and run its server, with any flags after --", example="TOKEN -- -p 4225"
+    )
+    join.add_argument("token", metavar="TOKEN", nargs="?", help="not needed once the site has been set up")
+    join.add_argument(
+        "--dir",
+        type=Path,
+        default=Path(os.environ.get(DATA_DIR_VARIABLE) or "data"),
+        help=f"for the site's key, configuration and streams (default: ${DATA_DIR_VARIABLE}, or ./data)",
+    )
+    join.add_argument("--no-start", action="store_true", help="only write the files")
+    return parser
+
+
+def _parse_lifetime(text: str) -> int:
+    try:
+        seconds = parse_duration_ns(text, with_days=True) // SECOND
+    except DurationError:
+        seconds = 0
+    if not 0 < seconds <= LIFETIME_MAX_DAYS * 24 * 3600:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration from 1s to {LIFETIME_MAX_DAYS}d")
+    return seconds
+
+
+async def _manage(options: argparse.Namespace) -> Mapping[str, object]:
+    async with connect(choose_connection(options, node="")) as client:
+        if options.action == "list":
+            return await hub.list_sites(client)
+        if options.action == "revoke":
+            return await hub.revoke_site(client, options.name)
+        if options.action == "group":
+            return await hub.set_group(client, options.name, options.group)
+        request = AddSite(
+            name=options.name,
+            group=options.group,
+            lifetime_s=options.expires,
+            replaces=options.replace,
+            urls=[url.strip() for url in options.hub.split(",") if url.strip()],
+            allows_plaintext=options.no_tls,
+        )
+        if options.nats_server is not None:
+            return await hub.add_plain_site(client, request, options.nats_server)
+        return await hub.add_site(client, request)

@@ -1,0 +1,49 @@
+"""`natsfleet edge join`: sets a site up from its token."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from services.shared.client.errors import CommandError
+from services.shared.identity.errors import NkeyError
+from services.shared.identity.nkeys import KeyKind
+from services.tools.command import progress
+from services.tools.edge.first_login import try_login
+from services.tools.edge.join_token import decode_token
+from services.tools.edge.site_files import write_site
+from services.tools.init.directory import SecretsDirectory
+
+TOKEN_FILE: Final = "join.token"
+"""The token that the directory was last set up with. It is written last."""
+
+
+def set_up_site(directory: Path, text: str | None) -> str:
+    """Write the site's files, and return its name. Without a token, use the one of the last call. Raise CommandError.
+
+    Only a new token is tried at the hub, so a site that is started again works whatever the hub thinks of it.
+    """
+    given = None if text is None else decode_token(text)
+    if given is None and not (directory / TOKEN_FILE).exists():
+        raise CommandError(f"no site has joined in {directory}; give the token that `natsfleet edge add` has printed")
+    files = SecretsDirectory(directory)
+    earlier = decode_token(files.read(TOKEN_FILE)) if files.has(TOKEN_FILE) else None
+    token = given or earlier
+    assert token is not None, "one of them was checked above"
+    if earlier is not None and earlier.name != token.name:
+        raise CommandError(f"{directory} belongs to the site {earlier.name}; give {token.name} another --dir")
+    if earlier is not None and not files.has("site.nk") and token == earlier:
+        raise CommandError(
+            f"the site's key {directory / 'site.nk'} is missing; `edge add --replace` issues a new token"
+        )
+    try:
+        seed = files.seed("site", KeyKind.USER)
+        failure = "" if token == earlier else try_login(token, seed)
+    except (NkeyError, ValueError) as error:
+        raise CommandError(f"cannot use the site's key {directory / 'site.nk'}: {error}") from None
+    write_site(files, directory, token, seed=seed, is_new_token=token != earlier)
+    if text is not None and token != earlier:
+        files.write(TOKEN_FILE, text)
+        outlook = "The site works without it, and joins if it connects before the token expires."
+        progress(f"The hub has not answered ({failure}). {outlook}" if failure else f"{token.name} has joined its hub.")
+    return token.name
