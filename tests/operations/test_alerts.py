@@ -74,6 +74,9 @@ def test_alerts_are_quiet_when_idle_and_fire_in_drills(project, tmp_path):
     nats("kv", "put", "settings", "colour", "blue")
     eventually_blocking(lambda: message_count("KV_settings", server=EDGE) == 1)
 
+    for action in ("add", "revoke"):
+        assert project.containers["n2"].execute("natsfleet", "edge", action, "stolen").returncode == 0
+
     dashboards = (REPOSITORY / "deploy/grafana/dashboards").glob("*.json")
     panels = [panel for path in dashboards for panel in json.loads(path.read_text())["panels"]]
     expressions = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]

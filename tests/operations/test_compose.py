@@ -11,7 +11,8 @@ import pytest
 from tests.kit.eventually import eventually, eventually_blocking
 from tests.kit.tools import find_tool
 from tests.operations.compose_project import compose_config
-from tests.operations.host import get_page, installed_build, message_count, nats, run
+from tests.operations.host import get_page, installed_build, message_count, nats, run, until_healthy
+from tests.operations.plain_cluster import background
 
 ADD_ORDERS = ("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults")
 NODES = ("n1", "n2", "n3")
@@ -120,6 +121,27 @@ def test_mqtt_device_reports_to_the_hub_and_keeps_its_session(project, token):
     mosquitto("mosquitto_pub", "devices/edge/device1/commands/led", "-m", "off")
     project.start("edge-device")
     eventually_blocking(lambda: has_printed("devices/edge/device1/commands/led off"))
+
+
+@pytest.mark.parametrize(
+    ("overrides", "token", "node"),
+    [("", "secret", "n1"), ("operator", "", "n2"), ("operator roles roles-operator", "", "n3-router")],
+)
+def test_site_is_enrolled_and_revoked(project, tmp_path, overrides, token, node):
+    project.up(compose_config(*overrides.split(), NATS_TOKEN=token))
+    login = ("--creds", project.volume("secrets") / "app.creds") if overrides else ("--user", token)
+    added = project.containers[node].execute("natsfleet", "edge", "add", "store7")
+    assert added.returncode == 0, added.stderr
+    command, log = [installed_build() / "bin/natsfleet", *added.stdout.split()[1:]], tmp_path / "site.log"
+    with background([*command, "--", "-p", "4225", "-m", "8225"], log):
+        until_healthy([8225])
+        nats("publish", "--jetstream", "events.store7.door", "open", server="127.0.0.1:4225")
+        nats("kv", "put", "settings", "colour", "blue", *login)
+        eventually_blocking(lambda: message_count("EVENTS_store7", *login) == 1)
+        eventually_blocking(lambda: message_count("KV_settings", server="127.0.0.1:4225") == 1)
+        assert nats("kv", "get", "settings", "colour", "--raw", server="127.0.0.1:4225").strip() == "blue"
+        assert project.containers[node].execute("natsfleet", "edge", "revoke", "store7").returncode == 0
+        eventually_blocking(lambda: "the site has been revoked" in log.read_text())
 
 
 def test_each_role_restarts_in_its_own_container(project):

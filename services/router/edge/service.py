@@ -213,7 +213,8 @@ class EdgeService:
             with Boundary(self._core.log, "the record of sites"), suppress(EnrolmentError, StoreError):
                 await self._compare(await self._open_store(looks_up=is_first))
             is_first = False
-            await trio.sleep(min(READ_PAUSE_FACTOR * (trio.current_time() - started_s), READ_PAUSE_MAX_S))
+            ended_s = trio.current_time()
+            await trio.sleep_until(ended_s + min(READ_PAUSE_FACTOR * (ended_s - started_s), READ_PAUSE_MAX_S))
             with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
                 await self._changed.wait()
 

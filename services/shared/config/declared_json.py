@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from typing import Final
 
 from services.shared.config.options.declarations import StreamDeclaration
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.untrusted_json import parse_json
 
 BUCKET_PREFIX: Final = "KV_"
 DURATION_FIELDS: Final = ("max_age", "ttl", "duplicate_window", "subject_delete_marker_ttl", "inactive_threshold")
@@ -28,7 +28,7 @@ def build_bucket_defaults(stream: str, *, is_mirror: bool) -> JsonObject:
 
 def build_api_config(declaration: StreamDeclaration) -> JsonObject:
     """Return the body of the request that creates the stream."""
-    fields = {each.name: json.loads(each.json) for each in declaration.fields}
+    fields = {each.name: parse_json(each.json) for each in declaration.fields}
     defaults = build_bucket_defaults(declaration.name, is_mirror="mirror" in fields) if declaration.is_bucket else {}
     return {"name": declaration.name, "storage": "file", **defaults, **fields}
 
@@ -37,7 +37,7 @@ def build_fleet_block(declarations: Iterable[StreamDeclaration]) -> JsonObject:
     """Return the `streams` and `buckets` of a `fleet` block that has these declarations, without their accounts."""
     streams, buckets = dict[str, object](), dict[str, object]()
     for each in declarations:
-        fields = {field.name: _to_config_value(field.name, json.loads(field.json)) for field in each.fields}
+        fields = {field.name: _to_config_value(field.name, parse_json(field.json)) for field in each.fields}
         if each.is_bucket:
             buckets[each.name.removeprefix(BUCKET_PREFIX)] = fields
         else:

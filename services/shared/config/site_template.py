@@ -11,6 +11,7 @@ from services.shared.config.declared_json import build_fleet_block
 from services.shared.config.options.declarations import DeclaredField, EdgeOptions, SiteGrant, StreamDeclaration
 from services.shared.wire.edge import MIRROR_API, format_downward_prefix, format_upward_prefix
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.untrusted_json import parse_json
 
 SITE_PLACEHOLDER: Final = "{{site()}}"
 TEMPLATE_BYTES_MAX: Final = 32 << 10
@@ -39,7 +40,7 @@ def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
     for each in edge.template:
         declaration = each.site
         if each.origin:
-            mirror = next(json.loads(field.json) for field in declaration.fields if field.name == "mirror")
+            mirror = next(parse_json(field.json) for field in declaration.fields if field.name == "mirror")
             declaration = _set_field(declaration, "mirror", mirror | {"external": external})
         streams.append(_fill_in(declaration, site))
     return streams

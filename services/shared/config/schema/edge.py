@@ -15,6 +15,7 @@ from services.shared.config.syntax.values import Value
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
 from services.shared.wire.edge import NAME_CHARS_MAX, find_name_error
 from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import parse_json
 
 _HUB_ONLY: Final = ("name", "account", "sources", "mirror")
 """The fields of the hub's stream that follow from the template."""
@@ -81,7 +82,7 @@ def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
     origin = ""
     for field in site.fields:
         if field.name == "mirror":
-            mirror = json.loads(field.json)
+            mirror = parse_json(field.json)
             if not isinstance(mirror, dict) or not isinstance(mirror.get("name"), str) or "external" in mirror:
                 raise entry.error("a mirror in the template has the name of the hub's stream, and no domain")
             origin = _check_stream_name(entry, mirror["name"])
