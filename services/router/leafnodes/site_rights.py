@@ -24,6 +24,7 @@ from services.shared.identity.permissions import UNLIMITED, Permissions, Respons
 from services.shared.system.enrolment import SiteRecord, hash_secret
 from services.shared.wire import edge as subjects
 from services.shared.wire import errors
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
@@ -101,7 +102,8 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
     """Return None if the hub has no account for sites. `domain` is the hub's."""
     if policy.edge is None or (account := find_account(policy.edge, policy.directory)) is None:
         return None
-    permissions = _build_permissions(record.name, combine_grants(policy.edge, record.name, record.group), domain)
+    grant = combine_grants(policy.edge, record.name, record.group)
+    permissions = _build_permissions(record.name, grant, f"{domain or '_'}.{short_hash(account.name)}")
     limits = effective_limits(account, policy.directory)
     return Authorized(
         account=account,
@@ -113,7 +115,8 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
     )
 
 
-def _build_permissions(site: str, grant: SiteGrant, domain: str) -> Permissions:
+def _build_permissions(site: str, grant: SiteGrant, hub_scope: str) -> Permissions:
+    """`hub_scope` is the domain and the account's hash, with which the long forms of the hub's ack subjects start."""
     # The long forms of ack subjects have more tokens than any that a stream with the site's name has at the hub.
     ack = f"$JS.ACK.{site}.*.*.*"
     subscribe = (
@@ -128,7 +131,11 @@ def _build_permissions(site: str, grant: SiteGrant, domain: str) -> Permissions:
         *(f"$KV.{name.removeprefix(BUCKET_PREFIX)}.>" for name in grant.mirror if name.startswith(BUCKET_PREFIX)),
         *grant.subscribe,
     )
-    publish = (f"{subjects.format_upward_prefix(site)}.>", *_list_mirror_subjects(site, grant, domain), *grant.publish)
+    publish = (
+        f"{subjects.format_upward_prefix(site)}.>",
+        *_list_mirror_subjects(site, grant, hub_scope),
+        *grant.publish,
+    )
     return Permissions(
         publish=SubjectPermission(allow=publish, deny=_NEVER),
         subscribe=SubjectPermission(allow=subscribe, deny=_NEVER),
@@ -136,12 +143,12 @@ def _build_permissions(site: str, grant: SiteGrant, domain: str) -> Permissions:
     )
 
 
-def _list_mirror_subjects(site: str, grant: SiteGrant, domain: str) -> Iterator[str]:
+def _list_mirror_subjects(site: str, grant: SiteGrant, hub_scope: str) -> Iterator[str]:
     # The router refuses a stream that the site may not mirror, with an error that the mirror shows.
     yield f"{subjects.MIRROR_API}.CONSUMER.CREATE.>"
     consumer = subjects.format_mirror_consumer(site)
     for stream in grant.mirror:
-        for scope in (stream, f"{domain or '_'}.*.{stream}"):
+        for scope in (stream, f"{hub_scope}.{stream}"):
             yield f"$JS.FC.{scope}.{consumer}.*"
             yield f"$JS.ACK.{scope}.{consumer}.HOLD"
 
