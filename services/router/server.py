@@ -119,8 +119,7 @@ class Router:
             duplicate_leafnodes=self._leafnodes.list_duplicates,
             connected_sites=self._leafnodes.list_connected_sites,
             departed_sites=self._leafnodes.list_departed_sites,
-            joined_sites=lambda: [] if self._edge is None else self._edge.list_joined(),
-            revoked_sites=lambda: [] if self._edge is None else self._edge.list_revoked(),
+            enrolment=lambda: None if self._edge is None else self._edge.summarize(),
             clusters=self._cluster.remote_clusters,
             unreachable_routes=lambda: self._roles.unreachable_routes(),
             ocsp_cache=lambda: self._ocsp.cache_statistics(),
@@ -311,6 +310,8 @@ class Router:
                 await self._config.reauthorize_clients()
                 self._system.flush()
                 self._send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
+                if self._template_file is not None and self._template_file.refused is not None:
+                    self._on_template(self._template_file.refused)
             case ReloadOutcome():
                 self._system.on_reload_outcome(command)
                 if self._template_file is not None:

@@ -86,10 +86,13 @@ class EdgeHub:
         path = self.fleet.folder / (directory or decode_token(token).name)
         return await run_edge("join", token, "--dir", path, "--no-start", fails=fails)
 
+    def format_site_config(self, name: str) -> str:
+        path = os.path.relpath(self.fleet.folder / name, Path(tempfile.gettempdir(), "server"))
+        return f'include "{path}/hub.conf"\ninclude "{path}/template.conf"\n'
+
     def start_site(self, name: str, more: str = "") -> None:
         """Start the server of a site that has joined, on free ports."""
-        path = os.path.relpath(self.fleet.folder / name, Path(tempfile.gettempdir(), "server"))
-        self.fleet.start(name, f'include "{path}/hub.conf"\ninclude "{path}/template.conf"\n{more}', monitoring=True)
+        self.fleet.start(name, self.format_site_config(name) + more, monitoring=True)
 
     async def enrol(self, name: str, *flags: object, at: str = "") -> Server:
         """Add a site, run it, and wait until it is connected."""

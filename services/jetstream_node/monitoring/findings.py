@@ -160,6 +160,7 @@ class Inspector:
                             f"{source.name} {source.external.api}".strip(),
                             source.problem,
                             now_s - source.active / 1e9 if source.active >= 0 else 0,
+                            source.site,
                         )
                         for source in list_sources(await self._info_builder.origins(stream))
                         if source.problem

@@ -6,7 +6,7 @@ consumers are summed per stream and have no counters, because the sum would decr
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
@@ -74,8 +74,11 @@ def collect_stream_metrics(views: Mapping[str, View], limit: ObjectLimit) -> Ite
         yield counter(f"natsfleet_jetstream_{key}_total", help_text, incidents.get(key, 0))
     yield from _collect_accounts(jsz.get("account_details", ()), limit)
     streams = list_leader_streams(views)
-    kept, left_out = limit.select(streams, lambda row: limit.has_problem(row[0]) or _is_failing(row[1]), kind="stream")
-    yield from _collect_streams(kept)
+    sites = set((views.get("nodez") or {}).get("expected_leafnodes", ()))
+    kept, left_out = limit.select(
+        streams, lambda row: limit.has_problem(row[0]) or _is_failing(row[1], sites), kind="stream"
+    )
+    yield from _collect_streams(kept, sites)
     yield from _sum_streams([stream for _, stream in left_out])
     yield from _collect_consumers(kept, left_out, limit)
 
@@ -84,9 +87,14 @@ def _list_origins(stream: View) -> list[Source]:
     return msgspec.convert(stream, Origins).list_origins()
 
 
-def _is_failing(stream: View) -> bool:
+def _should_be_up(source: Source, sites: Container[str]) -> bool:
+    """`sites` lacks the enrolled sites that have not joined yet, or have been revoked."""
+    return not source.site or source.site in sites
+
+
+def _is_failing(stream: View, sites: Container[str]) -> bool:
     has_stuck_letters = any("error" in item for item in stream.get("dead_letters", ()))
-    return has_stuck_letters or any(source.problem for source in _list_origins(stream))
+    return has_stuck_letters or any(each.problem and _should_be_up(each, sites) for each in _list_origins(stream))
 
 
 def _sum_streams(streams: Sequence[View]) -> Iterator[Metric]:
@@ -130,7 +138,7 @@ def _collect_accounts(accounts: Sequence[View], limit: ObjectLimit) -> Iterator[
         yield gauge(f"natsfleet_account_{name}_max_bytes", "Limit for an account's streams, if one is set.", limited)
 
 
-def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
+def _collect_streams(streams: Sequence[LabelledView], sites: Container[str]) -> Iterator[Metric]:
     for name, help_text, key in _STREAM_METRICS:
         rows = [(labels, stream["state"].get(key, 0)) for labels, stream in streams]
         yield gauge(f"natsfleet_stream_{name}", help_text, rows)
@@ -144,7 +152,7 @@ def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
         for labels, stream in streams
         for source in _list_origins(stream)
     ]
-    connected = [(labels, not source.problem) for labels, source in sources]
+    connected = [(labels, not source.problem) for labels, source in sources if _should_be_up(source, sites)]
     yield gauge("natsfleet_stream_source_up", "1 if a mirror or source is connected to its origin.", connected)
     lags = [(labels, source.lag) for labels, source in sources]
     yield gauge("natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)

@@ -32,8 +32,9 @@ def find_problems(seen: Observation) -> list[Problem]:
     found += check_credentials(routers, seen.now_s)
     for name, router in routers.items():
         found += [*checks.links(name, router), *check_router(name, router, seen.now_s)]
+    sites = {name for router in routers.values() for name in router.expected_leafnodes}
     for report in seen.jetstream:
-        found += check_jetstream(report, growth=seen.growth.get(report.name, 0))
+        found += check_jetstream(report, sites=sites, growth=seen.growth.get(report.name, 0))
     # Another server's clock may be ahead.
     now = rfc3339(int(seen.now_s) * SECOND_NS)
     found = [replace(problem, since=now) if problem.since > now else problem for problem in found]

@@ -13,6 +13,14 @@ from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
+class HubStreamError(StoreError):
+    """JetStream has answered, and one of the hub's streams cannot be as the template declares it."""
+
+    def __init__(self, stream: str, reason: str) -> None:
+        super().__init__(f"cannot set up the hub's stream {stream}: {reason}")
+        self.stream, self.reason = stream, reason
+
+
 class StreamInfo(Response):
     config: JsonObject = msgspec.field(default_factory=dict)
     """Opaque, because an update must return the other settings unchanged."""
@@ -47,8 +55,8 @@ async def create_hub_streams(client: JetStreamClient, declarations: Iterable[Str
                 await client.api(f"STREAM.CREATE.{each.name}", wanted, Response)
             elif "sources" in wanted and (adapted := _adapt_source(existing.config, wanted)):
                 await client.api(f"STREAM.UPDATE.{each.name}", adapted, Response)
-        except StoreError as error:
-            raise StoreError(f"cannot set up the hub's stream {each.name}: {error}") from None
+        except RejectedError as error:
+            raise HubStreamError(each.name, str(error)) from None
 
 
 def _adapt_source(existing: JsonObject, wanted: JsonObject) -> JsonObject | None:
@@ -59,4 +67,4 @@ def _adapt_source(existing: JsonObject, wanted: JsonObject) -> JsonObject | None
         if (each.name, each.external.api) == (source.name, source.external.api):
             entries[index] = entries[index] | {"external": source.external}
             return None if each == source else existing | {"sources": entries}
-    raise StoreError(f"it exists, and does not source {source.name} from this site")
+    raise RejectedError(f"it exists, and does not source {source.name} from this site")

@@ -14,7 +14,7 @@ from services.router.auth.directory import ListenerKind
 from services.router.auth.login_waits import AccountLookup
 from services.router.auth.result import Rejected
 from services.router.edge.admin import EnrolmentError, SiteAdmin
-from services.router.edge.hub_streams import create_hub_streams
+from services.router.edge.hub_streams import HubStreamError, create_hub_streams
 from services.router.edge.mirrors import open_mirror
 from services.router.edge.records import SiteRecords
 from services.router.jetstream.client import JetStreamClient, StoreError
@@ -32,6 +32,7 @@ from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.ticks import find_next_tick
 from services.shared.system import enrolment
 from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse
+from services.shared.system.reports import Enrolment, StreamName, UnappliedDeclaration
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About
 from services.shared.wire import errors
@@ -48,6 +49,8 @@ CHECK_INTERVAL_S: Final = 5.0
 READ_PAUSE_FACTOR: Final = 4
 """After it has read all records, a node pauses this many times as long, for up to `READ_PAUSE_MAX_S`."""
 READ_PAUSE_MAX_S: Final = 2.0
+RETRY_PAUSE_MAX_S: Final = 30.0
+"""The limit of the same pause before the streams that JetStream has refused are tried again."""
 REVOKED_REPORT_S: Final = 2 * 86_400
 GATHER_S: Final = 0.5
 MIRROR_REQUESTS_MAX: Final = 16
@@ -99,23 +102,24 @@ class EdgeService:
         self._mirror_locks: dict[str, trio.Lock] = {}
         self._provided: dict[str, EdgeOptions] = {}
         """For each site, the template whose hub streams are known to exist."""
-        self._providing = trio.StrictFIFOLock()
+        self._unapplied: dict[str, UnappliedDeclaration] = {}
+        self._logged_in = trio.Event()
         leafnodes.on_site_login = lambda login: nursery.start_soon(self._log_in, login, name="site login")
         peers.subscribe(SITES_CHANGED, lambda _: self._changed.set())
         peers.serve(SITES_CONNECTED, self._report_connected)
         subject = f"$SYS.REQ.SERVER.{peers.server_id}.{enrolment.ENDPOINT}"
         peers.serve(subject, lambda request: nursery.start_soon(self._serve, request, name="edge request"))
         nursery.start_soon(self._follow_records, name="edge sites")
+        nursery.start_soon(self._provide_streams, name="hub streams")
 
-    def list_joined(self) -> list[str]:
-        """Return the sites that should be connected."""
-        known = {} if self._store is None or self._leafnodes.policy.edge is None else self._store.known
-        return [name for name, each in known.items() if each.joined_s and not each.revoked_s]
-
-    def list_revoked(self) -> list[str]:
-        """Return the sites that were revoked so recently that an alert could still miss them."""
+    def summarize(self) -> Enrolment:
         known, since_s = {} if self._store is None else self._store.known, time.time() - REVOKED_REPORT_S
-        return [name for name, each in known.items() if each.revoked_s > since_s]
+        joined = [name for name, each in known.items() if each.joined_s and not each.revoked_s]
+        return Enrolment(
+            joined=[] if self._leafnodes.policy.edge is None else joined,
+            revoked=[name for name, each in known.items() if each.revoked_s > since_s],
+            unapplied=list(self._unapplied.values()),
+        )
 
     def on_message(self, message: Delivery) -> bool:
         """Return False if the message is for another component."""
@@ -161,7 +165,8 @@ class EdgeService:
                 result = Rejected(err_text=_UNAVAILABLE, close_reason=CloseReason.AUTHENTICATION_FAILURE, log_text=text)
             self._leafnodes.finish_site_login(login, result)
             if isinstance(result, SiteRecord):
-                await self._provide_streams(name)
+                self._provided.pop(name, None)
+                self._logged_in.set()
 
     async def _check_record(self, login: SiteLogin) -> SiteRecord | Rejected:
         """Every login reads the record anew, so a node that is cut off from the others admits no revoked site."""
@@ -177,16 +182,34 @@ class EdgeService:
                 self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {new.key}")
                 self._announce_change()
 
-    async def _provide_streams(self, site: str) -> None:
-        """Create the hub streams that the template has gained since the site was added."""
-        async with self._providing:
-            try:
-                store, edge = await self._open_store(), self._require_edge()
-                if self._provided.get(site) is not edge:
-                    await create_hub_streams(store.client, list_hub_streams(edge, site))
-                    self._provided[site] = edge
-            except (EnrolmentError, StoreError) as error:
-                self._core.log.warn(f"Edge site {quote(site)} may lack a stream at the hub: {error}")
+    async def _provide_streams(self) -> None:
+        """Create the missing hub streams of the connected sites, after a login or a reload, and until that succeeds."""
+        while True:
+            self._logged_in, started_s = trio.Event(), trio.current_time()
+            sites = {each.name for each in self._leafnodes.enrolled.values()}
+            self._unapplied = {site: each for site, each in self._unapplied.items() if site in sites}
+            with Boundary(self._core.log, "the hub's streams of sites"), suppress(EnrolmentError, StoreError):
+                for site in sorted(sites):
+                    if self._provided.get(site) is not self._require_edge():
+                        await self._provide(site)
+            if self._unapplied:
+                await trio.sleep(min(READ_PAUSE_FACTOR * (trio.current_time() - started_s), RETRY_PAUSE_MAX_S))
+            with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
+                await self._logged_in.wait()
+
+    async def _provide(self, site: str) -> None:
+        store, edge = await self._open_store(), self._require_edge()
+        try:
+            await create_hub_streams(store.client, list_hub_streams(edge, site))
+        except HubStreamError as error:
+            name, earlier = StreamName(store.account, error.stream), self._unapplied.get(site)
+            reason = f"The hub cannot set it up for the edge site {site}: {error.reason}"
+            if earlier is None or (earlier.stream, earlier.reason) != (name, reason):
+                self._unapplied[site] = UnappliedDeclaration(name, reason, time.time())
+                self._core.log.warn(f"Edge site {quote(site)}: {error}", About(store.account))
+        else:
+            self._provided[site] = edge
+            self._unapplied.pop(site, None)
 
     async def _serve_mirror(self, request: Delivery) -> None:
         with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):

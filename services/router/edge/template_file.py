@@ -28,6 +28,8 @@ class TemplateFile:
         self._log = log
         self._lock = trio.StrictFIFOLock()
         self._reloads = PendingRequests[str]()
+        self.refused: JsonObject | None = None
+        """The hub's latest template, if it is not in use. The owner tries it again after each reload."""
 
     def on_reload_outcome(self, outcome: ReloadOutcome) -> None:
         self._reloads.deliver(outcome.request_id, outcome.error)
@@ -36,14 +38,16 @@ class TemplateFile:
         """Apply a changed template. If the reload refuses it, the earlier file returns, so the node can still start."""
         with Boundary(self._log, "the hub's template"):
             async with self._lock:
+                self.refused, is_applied = None, False
                 try:
-                    await self._replace(path, format_template_file(template).encode(errors="replace"))
+                    is_applied = await self._replace(path, format_template_file(template).encode(errors="replace"))
                 except OSError as error:
                     self._log.error(f"Cannot keep the hub's template in {path}: {error.strerror}")
+                self.refused = None if is_applied else template
 
-    async def _replace(self, path: str, new: bytes) -> None:
+    async def _replace(self, path: str, new: bytes) -> bool:
         if (old := await trio.to_thread.run_sync(Path(path).read_bytes)) == new:
-            return
+            return True
         error = "the node is stopping"
         try:
             await trio.to_thread.run_sync(write_atomically, path, new)
@@ -58,3 +62,4 @@ class TemplateFile:
             self._log.error(f"Keeping the earlier template, because the reload with the hub's new one failed: {error}")
         else:
             self._log.info("Applied the hub's new template")
+        return not error

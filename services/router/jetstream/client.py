@@ -139,7 +139,7 @@ class JetStreamClient:
                 attempt_s *= 2
         finally:
             self._slots.release()
-        raise StoreError(f"JetStream did not respond to {subject}")
+        raise StoreError(f"JetStream did not respond to {subject}, so it is starting or has no quorum")
 
     async def call(self, subject: str, payload: bytes, kind: type[_Response], *, headers: bytes = b"") -> _Response:
         """Send an API request or a publish. Raise RejectedError for an error that is not temporary."""

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from services.router.system.tracer import Tracer
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
-    from services.shared.system.reports import DuplicateLeafnode, EdgeSite
+    from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment
     from services.shared.system.requests import Requester
 
 
@@ -77,8 +77,7 @@ class Topology(Struct, frozen=True, kw_only=True):
     duplicate_leafnodes: Callable[[], list[DuplicateLeafnode]]
     connected_sites: Callable[[], list[EdgeSite]] = list
     departed_sites: Callable[[], list[EdgeSite]] = list
-    joined_sites: Callable[[], list[str]] = list
-    revoked_sites: Callable[[], list[str]] = list
+    enrolment: Callable[[], Enrolment | None] = lambda: None
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
 
     def route_links(self) -> Links:
@@ -528,8 +527,7 @@ class SystemService:
             duplicate_leafnodes=self._topology.duplicate_leafnodes,
             connected_sites=self._topology.connected_sites,
             departed_sites=self._topology.departed_sites,
-            joined_sites=self._topology.joined_sites,
-            revoked_sites=self._topology.revoked_sites,
+            enrolment=self._topology.enrolment,
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             long_steps=self.long_steps.totals,

@@ -200,6 +200,10 @@ def _with_flags(options: Options, flags: FlagOverrides, read_file: ReadFile) -> 
     options = apply_flags(options, flags)
     if options.tls_from_flags and options.tls is not None:
         options = replace(options, tls=_check_flag_files(options.tls, read_file))
+    if options.fleet.template_file and options.accounts:
+        from services.shared.config.site_account import bind_site_account
+
+        options = bind_site_account(options)
     return with_defaults(options)
 
 

@@ -50,6 +50,8 @@ def validate_options(options: Options) -> None:
     _check_no_auth_user(options.no_auth_user, options)
     _check_system_account(options)
     _check_restricted_accounts(options)
+    if options.fleet.edge is not None and not options.operators.enabled:
+        _check_edge_account(options.fleet.edge.account, options)
     if options.websocket is not None and options.websocket.port:
         _check_websocket(options.websocket, options)
     if options.mqtt is not None and options.mqtt.port:
@@ -76,6 +78,12 @@ def validate_options(options: Options) -> None:
         _check_jetstream(options)
     elif options.fleet.declarations:
         raise ValidationError(f"{options.fleet.declarations[0].origin}: declared streams and buckets need JetStream")
+
+
+def _check_edge_account(name: str, options: Options) -> None:
+    is_known = name == _GLOBAL_ACCOUNT or any(account.name == name for account in options.accounts)
+    if not is_known or name == (options.system_account or "$SYS"):
+        raise ValidationError(f"the account {quote(name)} of the edge block is unknown, or is the system account")
 
 
 def _check_default_domain(options: Options, declared: AccountOptions | None, *, account: str, domain: str) -> None:

@@ -124,7 +124,8 @@ def _check_leafnode_names(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
 
 
 def _check_declarations(nodes: Iterable[NodeReports]) -> Iterator[Problem]:
-    unapplied = {each.stream: each for node in nodes if node.jetstream for each in node.jetstream.unapplied}
+    reports = (report for node in nodes for report in (node.router, node.jetstream) if report)
+    unapplied = {each.stream: each for report in reports for each in report.unapplied}
     for name, each in unapplied.items():
         about = _Object("", name.account, name.stream)
         yield _build("DeclarationNotApplied", about, "is not as declared", f"{each.reason}.", since_s=each.since_s)

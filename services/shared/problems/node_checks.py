@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Final
 
 from services.shared.problems.formatting import format_bytes, format_duration
@@ -66,10 +66,10 @@ def check_router(name: str, router: RouterReport, now_s: float) -> Iterator[Prob
             yield build_problem("RoleRestarted", title, cause, role.started_s, server=name)
 
 
-def check_jetstream(report: JetStreamReport, *, growth: float = 0) -> Iterator[Problem]:
-    """`growth` is how many bytes the node's streams gain per second."""
+def check_jetstream(report: JetStreamReport, *, sites: Container[str], growth: float = 0) -> Iterator[Problem]:
+    """`sites` are those that should be connected. `growth` is how many bytes the node's streams gain per second."""
     yield from _check_disk(report, growth)
-    yield from _check_streams(report)
+    yield from _check_streams(report, sites)
     yield from _check_repairs(report)
     if report.is_split:
         cause = (
@@ -99,12 +99,14 @@ def _check_disk(report: JetStreamReport, growth: float) -> Iterator[Problem]:
         yield build_problem("WalLarge", f"The WAL of {name} is large", cause, server=name)
 
 
-def _check_streams(report: JetStreamReport) -> Iterator[Problem]:
+def _check_streams(report: JetStreamReport, sites: Container[str]) -> Iterator[Problem]:
     for stuck in report.findings.stuck_letters:
         cause = f"{stuck.pending:,} dead letter(s) cannot be stored in {stuck.target}: {stuck.error}."
         title = f"{format_title(stuck.stream)} has stuck dead letters"
         yield build_problem("DeadLettersStuck", title, cause, stuck.since_s, stream=stuck.stream)
     for silent in report.findings.silent_sources:
+        if silent.site and silent.site not in sites:  # it has not joined yet, or has been revoked
+            continue
         title = f"{format_title(silent.stream)} receives nothing from {silent.origin}"
         cause = f"Its mirror or source reports: {silent.problem}."
         yield build_problem("SourceSilent", title, cause, silent.since_s, stream=silent.stream)

@@ -59,7 +59,7 @@ def _find_problems(
     yield from check_nodes([NodeReports(name, router, jetstream)], now_s)
     yield from check_credentials({name: router}, now_s)
     yield from check_router(name, router, now_s)
-    yield from check_jetstream(jetstream) if jetstream else ()
+    yield from check_jetstream(jetstream, sites=set(router.expected_leafnodes)) if jetstream else ()
     if is_down:
         yield build_problem("NodeUnhealthy", f"JetStream is down on {name}", "Its jetstream_node does not answer.")
 

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from services.shared.system.requests import RequestOptions
+from services.shared.wire.edge import parse_upward_prefix
 from services.shared.wire.times import ZERO_TIME
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -18,6 +19,7 @@ STREAM_ENDPOINTS: Final = ("JSZ", "HEALTHZ", "RAFTZ")
 
 class _External(msgspec.Struct, frozen=True):
     api: str = ""
+    deliver: str = ""
 
 
 class _Error(msgspec.Struct, frozen=True):
@@ -32,6 +34,11 @@ class Source(msgspec.Struct, frozen=True):
     active: int = -1
     external: _External = _External()
     error: _Error = _Error()
+
+    @property
+    def site(self) -> str:
+        """The enrolled site that has the origin, or an empty string."""
+        return parse_upward_prefix(self.external.deliver)
 
     @property
     def problem(self) -> str:

@@ -193,6 +193,24 @@ class LongSteps(msgspec.Struct, frozen=True):
     duration_s: float
 
 
+class UnappliedDeclaration(msgspec.Struct, frozen=True):
+    """A stream that is not as the node's configuration declares it. `reason` also says what the operator can do."""
+
+    stream: StreamName
+    reason: str
+    since_s: float
+
+
+class Enrolment(msgspec.Struct, frozen=True, kw_only=True):
+    """What a router knows about the enrolled sites."""
+
+    joined: list[str] = []
+    """The sites that should be connected."""
+    revoked: list[str] = []
+    """The sites that were revoked so recently that an alert could still miss them."""
+    unapplied: list[UnappliedDeclaration] = []
+
+
 class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `NODEZ`."""
 
@@ -223,6 +241,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     missing_gateways: list[str] = []
     expected_leafnodes: list[str] = []
     revoked_leafnodes: list[str] = []
+    unapplied: list[UnappliedDeclaration] = []
+    """The hub's streams for its connected sites that cannot be created."""
     metrics_objects_max: int = 0
     """Earlier releases send 0."""
     is_lame_duck: bool = False
@@ -400,6 +420,8 @@ class SilentSource(msgspec.Struct, frozen=True):
     origin: str
     problem: str
     since_s: float
+    site: str = ""
+    """The enrolled site that has the origin."""
 
 
 class UnsentMessages(msgspec.Struct, frozen=True):
@@ -409,14 +431,6 @@ class UnsentMessages(msgspec.Struct, frozen=True):
     messages: int = 0
     oldest_s: float = 0
     max_age_s: float = 0
-
-
-class UnappliedDeclaration(msgspec.Struct, frozen=True):
-    """A stream that is not as the node's configuration declares it. `reason` also says what the operator can do."""
-
-    stream: StreamName
-    reason: str
-    since_s: float
 
 
 class Incident(msgspec.Struct, frozen=True):

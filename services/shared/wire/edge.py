@@ -33,6 +33,12 @@ def format_upward_prefix(site: str) -> str:
     return f"$EDGE.{site}.up"
 
 
+def parse_upward_prefix(prefix: str) -> str:
+    """Return the site that has this deliver prefix, or an empty string."""
+    site = prefix.removeprefix("$EDGE.").removesuffix(".up")
+    return site if format_upward_prefix(site) == prefix else ""
+
+
 def format_downward_prefix(site: str) -> str:
     """Return the deliver prefix of the site's mirrors."""
     return f"$EDGE.{site}.down"

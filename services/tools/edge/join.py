@@ -8,6 +8,7 @@ from typing import Final
 from services.shared.client.errors import CommandError
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind
+from services.shared.system.enrolment import hash_secret
 from services.tools.command import progress
 from services.tools.edge.first_login import try_login
 from services.tools.edge.join_token import decode_token
@@ -36,14 +37,19 @@ def set_up_site(directory: Path, text: str | None) -> str:
         raise CommandError(
             f"the site's key {directory / 'site.nk'} is missing; `edge add --replace` issues a new token"
         )
+    # Each token gets a new key, which no earlier copy of the disk has. It is stored before the hub can learn it, and
+    # replaces the present key only if the hub does not refuse it.
+    key = "site" if token == earlier else f"joining-{hash_secret(token.secret)[:16]}"
     try:
-        seed = files.seed("site", KeyKind.USER)
+        seed = files.seed(key, KeyKind.USER)
         failure = "" if token == earlier else try_login(token, seed)
     except (NkeyError, ValueError) as error:
-        raise CommandError(f"cannot use the site's key {directory / 'site.nk'}: {error}") from None
+        raise CommandError(f"cannot use the site's key {directory / key}.nk: {error}") from None
     write_site(files, directory, token, seed=seed, is_new_token=token != earlier)
     if text is not None and token != earlier:
+        files.write("site.nk", seed)
         files.write(TOKEN_FILE, text)
+        files.remove(*(path.name for path in directory.glob("joining-*.nk")))
         outlook = "The site works without it, and joins if it connects before the token expires."
         progress(f"The hub has not answered ({failure}). {outlook}" if failure else f"{token.name} has joined its hub.")
     return token.name

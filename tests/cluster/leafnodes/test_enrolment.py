@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from contextlib import AsyncExitStack
 
@@ -356,3 +357,73 @@ async def test_hub_without_an_edge_block_admits_no_site(fleet: Deployment) -> No
         await peer.send_connect(user="$EDGE")
         assert REFUSED.encode() in await peer.line()
     assert "fleet { edge" in (await run_edge("list", node=fleet["hub"], fails=True))["error"]
+
+
+async def test_new_token_gives_a_device_a_key_that_a_copy_of_its_disk_lacks(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet)
+    clone = Device(first := (await hub.add("shop"))["token"])
+    await hub.join(first)
+    clone.seed = (fleet.folder / "shop/site.nk").read_text().strip()
+    superseded = (await hub.add("shop", "--replace"))["token"]
+    latest = (await hub.add("shop", "--replace"))["token"]
+    await hub.join(superseded, fails=True)
+    assert (fleet.folder / "shop/site.nk").read_text().strip() == clone.seed, "a refused token changes nothing"
+    await hub.join(latest)
+    assert await clone.try_login(fleet["n1"]) == REFUSED
+    hub.start_site("shop")
+    await hub.until_state("shop", "connected")
+    assert [path.name for path in (fleet.folder / "shop").glob("*.nk")] == ["site.nk"]
+
+
+async def test_refused_template_is_applied_once_the_site_is_corrected(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet)
+    await hub.join((await hub.add("shop"))["token"])
+    hub.start_site("shop", 'fleet { streams { OWN { subjects: ["logs.>"] } } }')
+    await hub.until_state("shop", "connected")
+    hub.reload(TEMPLATE.replace("streams {", 'streams { LOGS { subjects: ["logs.>"] }\n'))
+    await until_problem(fleet["shop"], "ReloadRejected")
+    async with jetstream_client(fleet["shop"]) as shop:
+        await shop.api("STREAM.DELETE.OWN")
+        fleet.reload("shop", f"server_name: shop\n{hub.format_site_config('shop')}")
+        await until_streams(shop, "LOGS")
+
+
+async def test_hub_reports_a_copy_that_it_cannot_create_and_tries_again(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet)
+    await hub.enrol("shop")
+    async with jetstream_client(fleet["n1"]) as center:
+        await center.create_stream("LOGS_shop")
+        hub.reload(TEMPLATE.replace("streams {", 'streams { LOGS { subjects: ["logs.>"], hub {} }\n'))
+        problem = await until_problem(fleet["n1"], "DeclarationNotApplied")
+        assert (problem["stream"], "does not source LOGS" in problem["cause"]) == ("LOGS_shop", True)
+        await center.api("STREAM.DELETE.LOGS_shop")
+        await until_streams(center, "LOGS_shop")
+
+    async def has_ended() -> bool:
+        return not await problems(fleet["n1"], "DeclarationNotApplied")
+
+    await eventually(has_ended, within_s=30)
+
+
+async def test_only_the_source_of_a_site_that_should_be_connected_is_a_problem(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet)
+    await hub.add("invited")
+    for name in ("revoked", "away"):
+        assert await Device((await hub.add(name))["token"]).try_login(fleet["n1"]) == ""
+    await hub.run("revoke", "revoked")
+
+    async def names_only_the_one() -> bool:
+        silent = [each["stream"] for each in await problems(fleet["n1"], "SourceSilent")]
+        page = (await get(fleet["n1"], "/metrics")).text
+        return silent == re.findall(r'(?m)^natsfleet_stream_source_up\{.*stream="(\w+)"', page) == ["EVENTS_away"]
+
+    await eventually(names_only_the_one, within_s=20)
+
+
+async def test_site_with_accounts_links_the_one_that_has_jetstream(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet)
+    await hub.join((await hub.add("shop"))["token"])
+    accounts = "accounts { TILLS { jetstream: enabled, users: [{ user: till, password: x }] }, GUESTS {} }"
+    hub.start_site("shop", f"{accounts}\nno_auth_user: till")
+    async with jetstream_client(fleet["n1"]) as center, jetstream_client(fleet["shop"]) as shop:
+        await check_flows(center, shop)

@@ -20,7 +20,7 @@ from services.shared.net.tls_files import read_file
 from services.shared.process.node_usage import boot_time_s, can_open_file, node_usage
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.harms import merge_harms
-from services.shared.system.reports import FINDINGS_MAX, Expiry, LimitUse, Process, RouterReport
+from services.shared.system.reports import FINDINGS_MAX, Enrolment, Expiry, LimitUse, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
 
 
@@ -61,6 +61,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
     logins = [sources.failures.logins(now_s), *(counters.logins for counters in sources.siblings())]
     processes = msgspec.convert(node_usage(plan.node_pid), list[Process], from_attributes=True)
     gateways, clusters = options.gateway.gateways if options.gateway is not None else (), sources.clusters()
+    enrolment = sources.enrolment() or Enrolment()
     return RouterReport(
         version=PRODUCT_VERSION,
         has_jetstream=options.jetstream is not None,
@@ -82,8 +83,9 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
             for name in dict.fromkeys(each.name for each in gateways)
             if clusters is not None and name != clusters.name and clusters.outbound(name) is None
         ],
-        expected_leafnodes=sorted({*options.fleet.expected_leafnodes, *sources.joined_sites()}),
-        revoked_leafnodes=sources.revoked_sites(),
+        expected_leafnodes=sorted({*options.fleet.expected_leafnodes, *enrolment.joined}),
+        revoked_leafnodes=enrolment.revoked,
+        unapplied=enrolment.unapplied,
         duplicate_leafnodes=sources.duplicate_leafnodes(),
         metrics_objects_max=options.fleet.metrics_objects_max,
         is_lame_duck=sources.is_lame_duck(),

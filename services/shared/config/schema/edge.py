@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from services.shared.config.options.declarations import EdgeOptions, SiteGrant, SiteStream
+from services.shared.config.options.declarations import EdgeOptions, SiteGrant, SiteStream, StreamDeclaration
 from services.shared.config.schema.declarations import list_declared, parse_declaration
 from services.shared.config.schema.rules import Entry, expect_map, read_record, string, table
 from services.shared.config.site_template import SITE_PLACEHOLDER, TEMPLATE_BYTES_MAX, build_site_template
@@ -19,6 +20,7 @@ from services.shared.wire.untrusted_json import parse_json
 
 _HUB_ONLY: Final = ("name", "account", "sources", "mirror")
 """The fields of the hub's stream that follow from the template."""
+_MISSPELLED: Final = re.compile(r"\{\{\s*site\b[^}\"]*\}*|\{site(\(\))?\}", re.IGNORECASE)
 
 
 def parse_edge(entry: Entry) -> EdgeOptions:
@@ -73,10 +75,19 @@ def _template(entry: Entry, *, are_buckets: bool) -> tuple[SiteStream, ...]:
     return tuple(streams)
 
 
+def _parse_with_placeholders(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
+    """Other text in double braces is left alone, because subject transforms have functions of their own."""
+    declaration = parse_declaration(entry, is_bucket=is_bucket)
+    for text in (declaration.name, *(field.json.decode() for field in declaration.fields)):
+        if found := _MISSPELLED.search(text.replace(SITE_PLACEHOLDER, "")):
+            raise entry.error(f"{quote(found[0])} misspells {SITE_PLACEHOLDER}")
+    return declaration
+
+
 def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
     block = expect_map(entry.value, f"Expected the declaration of {quote(entry.key)} to be a map")
     own = Value({key: value for key, value in block.items() if key.lower() != "hub"}, entry.value.at)
-    site = parse_declaration(Entry(entry.key, own, entry.context), is_bucket=is_bucket)
+    site = _parse_with_placeholders(Entry(entry.key, own, entry.context), is_bucket=is_bucket)
     if site.account:
         raise entry.error("a stream of the template has no account; edge has one for all")
     origin = ""
@@ -94,7 +105,7 @@ def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
     for key in expect_map(fields, "Expected hub to be a map, or false"):
         if key.lower() in _HUB_ONLY:
             raise entry.error(f"a hub block cannot set {key}")
-    hub = parse_declaration(Entry(entry.key, fields, entry.context), is_bucket=is_bucket)
+    hub = _parse_with_placeholders(Entry(entry.key, fields, entry.context), is_bucket=is_bucket)
     return SiteStream(site, hub, origin)
 
 

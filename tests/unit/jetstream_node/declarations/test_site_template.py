@@ -15,6 +15,7 @@ from services.shared.config.site_template import (
     list_hub_streams,
 )
 from services.shared.config.units import HOUR
+from services.shared.config.validation import validate_options
 from tests.kit.config_files import load
 
 
@@ -72,6 +73,9 @@ def test_later_block_withdraws_a_stream_or_the_whole_template():
         ('publish: "a..b"', "not a valid subject"),
         ('subscribe: "a queue"', "not a valid subject"),
         ('publish: "a.{{name()}}"', "the only placeholder"),
+        ('streams { A { subjects: ["a.{{site}}.>"] } }', "misspells"),
+        ('streams { A { mirror { name: B, filter_subject: "a.{{ Site() }}" } } }', "misspells"),
+        ('streams { A { hub { description: "{{SITE}}" } } }', "misspells"),
         ('mirror: "*"', "not the name of a stream"),
         ('sites { "a.b" {} }', "letters, digits"),
         ("groups { g { streams {} } }", "unknown field"),
@@ -90,3 +94,10 @@ def test_later_block_withdraws_a_stream_or_the_whole_template():
 def test_mistake_is_refused_with_its_line_even_in_a_merged_block(block, cause):
     with pytest.raises((ConfigError, ValueError), match=rf"(?s)node\.conf:2.*{cause}"):
         load_edge(f"fleet {{ edge {{ {block} }} }}\nfleet {{ auto_finalize: true }}")
+
+
+@pytest.mark.parametrize("account", ["AP", "SYS"])
+def test_sites_need_an_account_that_exists_and_is_not_the_system_account(account):
+    text = f"accounts {{ APP {{}}, SYS {{}} }}\nsystem_account: SYS\nfleet {{ edge {{ account: {account} }} }}"
+    with pytest.raises(ConfigError, match=f'account "{account}" of the edge block'):
+        validate_options(load(text).options)
