@@ -31,11 +31,26 @@ class _Certificate(NamedTuple):
     issuer: x509.Name
 
 
-class _Path(NamedTuple):
-    """The certificates from the leaf on, each issued by the next, and whether one of the roots has issued the last."""
+class _Paths(NamedTuple):
+    """The leaf and each valid certificate that a client can reach from it, and whether a root has issued one of them."""
 
     certificates: list[_Certificate]
     is_trusted: bool
+
+    @property
+    def issuers(self) -> list[x509.Name]:
+        """A client that trusts one of these can verify the leaf."""
+        return [each.issuer for each in self.certificates]
+
+    @property
+    def intermediates(self) -> set[x509.Name]:
+        """A root does not count, because a client uses only its own copy of one."""
+        return {each.subject for each in self.certificates[1:] if each.subject != each.issuer}
+
+    @property
+    def ends(self) -> list[x509.Name]:
+        """The issuers at which the paths end."""
+        return [name for name in self.issuers if name not in self.intermediates]
 
 
 def check_renewal(
@@ -122,15 +137,13 @@ def _has_issued(issuer: _Certificate, certificate: _Certificate) -> bool:
     return True
 
 
-def _build_path(chain: Sequence[_Certificate], roots: Sequence[_Certificate], now: datetime) -> _Path:
-    """Follow the issuers, and prefer valid ones. Certificates after a trusted root do not matter to a client."""
-    path, rest = [chain[0]], sorted(chain[1:], key=lambda each: bool(_find_invalidity(each, now)))
-    while not any(_has_issued(root, path[-1]) and not _find_invalidity(root, now) for root in roots):
-        if (issuer := next((each for each in rest if _has_issued(each, path[-1])), None)) is None:
-            return _Path(path, False)
-        rest.remove(issuer)
-        path.append(issuer)
-    return _Path(path, True)
+def _build_paths(chain: Sequence[_Certificate], roots: Sequence[_Certificate], now: datetime) -> _Paths:
+    """Follow every valid issuer in any order, and ignore the other certificates, as a client does (RFC 8446, 4.4.2)."""
+    reached, valid = [chain[0]], [each for each in chain[1:] if not _find_invalidity(each, now)]
+    for certificate in reached:  # grows meanwhile
+        reached += [each for each in valid if each not in reached and _has_issued(each, certificate)]
+    is_trusted = any(_has_issued(root, each) and not _find_invalidity(root, now) for root in roots for each in reached)
+    return _Paths(reached, is_trusted)
 
 
 def _allows(certificate: _Certificate, role: str) -> bool:
@@ -153,19 +166,34 @@ def _check_chain(
 ) -> None:
     if not (chain := _read(new, file)):
         return
-    public_roots = _parse(system_roots())
-    path = _build_path(chain, [*_read(new, new.ca_file), *public_roots], now)
-    for at, certificate in enumerate(path.certificates):
-        if invalidity := _find_invalidity(certificate, now):
-            raise RenewalError(f"the {'intermediate ' * bool(at)}certificate {invalidity}")
-    top = path.certificates[-1]
-    if len(path.certificates) == 1 < len(chain) and not path.is_trusted and top.issuer != top.subject:
-        raise RenewalError(f"no other certificate in the file is its issuer, {top.issuer.rfc4514_string()}")
+    if invalidity := _find_invalidity(chain[0], now):
+        raise RenewalError(f"the certificate {invalidity}")
+    # Only the file in use shows which of the further certificates the clients need.
     if old is None or not (old_chain := _read(old, file)):
         return
-    old_path = _build_path(old_chain, [*_read(old, old.ca_file), *public_roots], now)
-    was_sent = any(each.subject == top.issuer != each.issuer for each in old_path.certificates[1:])
-    if not path.is_trusted and (old_path.is_trusted or was_sent):
-        raise RenewalError(f"its chain lacks {top.issuer.rfc4514_string()}, which is not a trusted CA either")
-    if chain[0].issuer == chain[0].subject and old_chain[0].issuer != old_chain[0].subject and not path.is_trusted:
+    public_roots = _parse(system_roots())
+    paths = _build_paths(chain, [*_read(new, new.ca_file), *public_roots], now)
+    if paths.is_trusted:
+        return
+    old_paths = _build_paths(old_chain, [*_read(old, old.ca_file), *public_roots], now)
+    reaches_as_far = all(name in paths.issuers for name in old_paths.ends)
+    if (old_paths.is_trusted or not reaches_as_far) and (gap := _find_gap(chain, paths, now)):
+        raise RenewalError(gap)
+    for name in paths.ends or paths.issuers:
+        if old_paths.is_trusted or name in old_paths.intermediates:
+            raise RenewalError(f"its chain lacks {name.rfc4514_string()}, which is not a trusted CA either")
+    if chain[0].issuer == chain[0].subject and old_chain[0].issuer != old_chain[0].subject:
         raise RenewalError("it is self-signed, and the certificate in use is not")
+
+
+def _find_gap(chain: Sequence[_Certificate], paths: _Paths, now: datetime) -> str:
+    """Return why the paths end before the file does, or nothing if the file simply leads to another CA."""
+    tops = [each for each in paths.certificates if each.issuer in paths.ends]
+    for each in chain[1:]:
+        is_needed = each.subject != each.issuer and any(_has_issued(each, top) for top in tops)
+        if is_needed and (invalidity := _find_invalidity(each, now)):
+            return f"the intermediate certificate {invalidity}"
+    leaf = chain[0]
+    if len(chain) > 1 and leaf.issuer != leaf.subject and not any(_has_issued(each, leaf) for each in chain[1:]):
+        return f"no other certificate in the file is its issuer, {leaf.issuer.rfc4514_string()}"
+    return ""
