@@ -38,6 +38,8 @@ class AwsMock:
         self.access_keys: set[str] = set()
         self.regions: set[str] = set()
         self.metadata_requests = 0
+        self.strays: list[str] = []
+        """The requests for other hosts. The mock is their proxy, and passes none on."""
         self.environment: dict[str, str] = {}
         """Points every client at the mock, and has no credentials."""
 
@@ -64,14 +66,17 @@ class _Handler(BaseHTTPRequestHandler):
     def _serve(self) -> None:
         url, body = urlsplit(self.path), self.rfile.read(int(self.headers.get("Content-Length", 0)))
         query = {name: values[0] for name, values in parse_qs(url.query).items()}
-        if url.path.startswith("/latest/"):
+        if not self.path.startswith("/"):
+            self.mock.strays.append(self.path)
+            self._refuse(Refusal(403, "NotTheMock"))
+        elif url.path.startswith("/latest/"):
             self._serve_metadata(url.path)
         elif query.get("Action") == "AssumeRoleWithWebIdentity":
             self._serve_sts(query["WebIdentityToken"])
         else:
             self._serve_s3(url.path.removeprefix("/bucket").lstrip("/"), query, body)
 
-    do_GET = do_PUT = do_POST = do_DELETE = _serve
+    do_GET = do_PUT = do_POST = do_DELETE = do_CONNECT = _serve
 
     def _serve_metadata(self, path: str) -> None:
         self.mock.metadata_requests += 1
@@ -124,6 +129,9 @@ def aws_mock(folder: Path) -> Iterator[AwsMock]:
     context.load_cert_chain(certificate.cert_file, certificate.key_file)
     secure.socket = context.wrap_socket(secure.socket, server_side=True)
     mock.environment = {
+        "HOME": str(folder),
+        **dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY"), f"http://127.0.0.1:{plain.server_port}"),
+        "NO_PROXY": "127.0.0.1",
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{plain.server_port}",
         "AWS_EC2_METADATA_SERVICE_ENDPOINT": f"http://127.0.0.1:{plain.server_port}",
         "AWS_ENDPOINT_URL_STS": f"https://127.0.0.1:{secure.server_port}",
@@ -137,3 +145,4 @@ def aws_mock(folder: Path) -> Iterator[AwsMock]:
         for server in (plain, secure):
             server.shutdown()
             server.server_close()
+    assert not mock.strays

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import random
 import re
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar, assert_never, cast
@@ -35,6 +36,9 @@ LIBRARY_RETRIES: Final = 4
 """The library repeats a single request at once, such as one page of a long list. It never waits for long."""
 _NO_METADATA_SERVICE: Final = "none:"
 """No request can be sent there. The library would fall back on Amazon's address if it found no credentials."""
+_RESOLVED_VARIABLE: Final = re.compile(
+    r"AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|WEB_IDENTITY_TOKEN_FILE|ROLE_\w+|(DEFAULT_)?REGION|ENDPOINT_URL\w*)"
+)
 _LOCATION: Final = re.compile(r"s3://(?P<bucket>[A-Za-z0-9._-]+)(?:/(?P<prefix>.*))?")
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>(?:.*?<Message>(.*?)</Message>)?", re.DOTALL)
 _STATUS: Final = re.compile(r"non-2xx status code: (\d{3})")
@@ -43,6 +47,24 @@ _NETWORK_ERROR: Final = re.compile(r"HTTP error|error sending request|response b
 _QUERY: Final = re.compile(r"\?\S+")
 _TRANSIENT_STATUSES: Final = ("408", "429", "500", "502", "503", "504")
 _TRANSIENT_CODES: Final = ("RequestTimeout", "BadDigest", "IncompleteBody", "OperationAborted", "IDPCommunicationError")
+
+
+@contextmanager
+def _hide_variables() -> Iterator[None]:
+    """Keep the library from reading empty variables, and those that `find_settings` has decided on.
+
+    It reads all `AWS_` variables when a store is created, and has no option against that. The others stay in force,
+    such as those for a container's role.
+    """
+    hidden = {
+        name: os.environ.pop(name)
+        for name, text in list(os.environ.items())
+        if _RESOLVED_VARIABLE.fullmatch(name) or (name.startswith("AWS_") and not text.strip())
+    }
+    try:
+        yield
+    finally:
+        os.environ.update(hidden)
 
 
 class S3Storage:
@@ -73,7 +95,7 @@ class S3Storage:
             case Process():
                 provider = self._build_provider(credentials)
             case InstanceRole(endpoint):
-                options["metadata_endpoint"] = endpoint
+                options["metadata_endpoint"] = _NO_METADATA_SERVICE if endpoint is None else endpoint
             case _:
                 assert_never(credentials)
         client: ClientConfig = {
@@ -85,14 +107,15 @@ class S3Storage:
         if settings.ca_bundle:
             client["root_certificate"] = decode_trimmed_lines(Path(settings.ca_bundle).read_bytes())
         config = {"disable_bulk_delete": True, **{name: value for name, value in options.items() if value}}
-        return S3Store(
-            bucket,
-            prefix=prefix or None,
-            config=cast("S3Config", config),
-            client_options=client,
-            retry_config={"max_retries": LIBRARY_RETRIES, "retry_timeout": CONNECT_TIMEOUT},
-            credential_provider=provider,
-        )
+        with _hide_variables():
+            return S3Store(
+                bucket,
+                prefix=prefix or None,
+                config=cast("S3Config", config),
+                client_options=client,
+                retry_config={"max_retries": LIBRARY_RETRIES, "retry_timeout": CONNECT_TIMEOUT},
+                credential_provider=provider,
+            )
 
     def _build_provider(self, process: Process) -> Callable[[], S3Credential]:
         """Return the function that the library calls whenever its keys are about to expire."""
@@ -104,7 +127,7 @@ class S3Storage:
                 "access_key_id": keys.access_key_id,
                 "secret_access_key": keys.secret_access_key,
                 "token": keys.session_token,
-                "expires_at": keys.expiration,
+                "expires_at": keys.expiration_utc,
             }
 
         return provide

@@ -1,6 +1,7 @@
 """S3's passing errors, Object Lock and the sources of credentials, against a mock."""
 
 import json
+import os
 import signal
 import time
 
@@ -18,8 +19,13 @@ KEYS = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": "never-printed
 
 
 @pytest.fixture
-def aws(tmp_path):
+def aws(tmp_path, monkeypatch):
     with aws_mock(tmp_path) as mock:
+        # In this process, the library reads the real environment.
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            monkeypatch.delenv(name)
+        for name in ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"):
+            monkeypatch.setenv(name, mock.environment[name])
         yield mock
 
 
@@ -31,6 +37,17 @@ async def on_s3(commands, js, aws, tmp_path):
     return lambda **more: Commands(
         tmp_path, commands.server, location="s3://bucket/a", environment=aws.environment | more
     )
+
+
+async def test_mock_intercepts_requests_for_other_hosts(on_s3, aws):
+    """`localhost` is the mock too, but under a name that is not exempt from the proxy."""
+    plain, secure = (
+        aws.environment[f"AWS_ENDPOINT_URL{end}"].replace("127.0.0.1", "localhost") for end in ("", "_STS")
+    )
+    await on_s3(**KEYS, AWS_ENDPOINT_URL=secure).refusal("list")
+    await on_s3(AWS_EC2_METADATA_SERVICE_ENDPOINT=plain).refusal("list", "--instance-role")
+    assert set(aws.strays) == {secure.removeprefix("https://"), f"{plain}/latest/api/token"}
+    aws.strays.clear()
 
 
 @pytest.mark.parametrize("refusal", [Refusal(503, "SlowDown"), Refusal(400, "RequestTimeout"), Refusal(0)], ids=str)
@@ -104,6 +121,17 @@ async def test_profiles(on_s3, aws, tmp_path):
     assert "credentials is not a text file with [sections]" in result["error"] and "never-printed" not in result["text"]
 
 
+async def test_profile_applies_beside_keys_in_the_environment(on_s3, aws, tmp_path):
+    endpoint = aws.environment["AWS_ENDPOINT_URL"]
+    (config := tmp_path / "config").write_text(
+        f"[default]\nregion = eu-west-1\nservices = own\nendpoint_url = {endpoint}/unused\n"
+        f"[services own]\ns3 =\n  endpoint_url = {endpoint}\n"
+    )
+    await on_s3(**KEYS, AWS_CONFIG_FILE=str(config)).run("backup")
+    assert (aws.access_keys, aws.regions) == ({"VARIABLE"}, {"eu-west-1"})
+    await on_s3(**KEYS, AWS_CONFIG_FILE=str(config), AWS_ENDPOINT_URL="").run("verify")
+
+
 async def test_web_identity(on_s3, aws, tmp_path):
     (token := tmp_path / "token").write_text(WEB_TOKEN)
     commands = on_s3(AWS_WEB_IDENTITY_TOKEN_FILE=str(token), AWS_ROLE_ARN="arn:aws:iam::1:role/backup")
@@ -126,3 +154,22 @@ async def test_instance_role_is_used_only_when_asked_for(on_s3, aws):
     assert aws.metadata_requests == 0
     await on_s3().run("backup", "--instance-role")
     assert aws.access_keys == {"INSTANCE"}
+
+
+async def test_empty_variables_count_as_unset(on_s3, aws, tmp_path):
+    names = ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN", "REGION", "ENDPOINT_URL_S3", "REQUEST_PAYER")
+    empty = {f"AWS_{name}": "" for name in names}
+    (token := tmp_path / "token").write_text(WEB_TOKEN)
+    await on_s3(**empty | KEYS).run("backup")
+    await on_s3(**empty, AWS_WEB_IDENTITY_TOKEN_FILE=str(token), AWS_ROLE_ARN="arn:aws:iam::1:role/b").run("list")
+    await on_s3(**empty).run("list", "--instance-role")
+    assert (aws.access_keys, aws.regions) == ({"VARIABLE", "WEB", "INSTANCE"}, {"us-east-1"})
+
+
+@pytest.mark.parametrize("expiration", ["2100-01-01T00:00:00+02:00", "2100-01-01T00:00:00"])
+def test_keys_of_a_process_may_expire_in_any_time_zone(aws, tmp_path, expiration):
+    keys = json.dumps({"Version": 1, "AccessKeyId": "PROCESS", "SecretAccessKey": "secret", "Expiration": expiration})
+    (config := tmp_path / "config").write_text(f"[default]\ncredential_process = echo '{keys}'\n")
+    environment = aws.environment | {"AWS_CONFIG_FILE": str(config)}
+    s3.S3Storage("s3://bucket", environment, allows_instance_role=False).put("a", b"")
+    assert aws.access_keys == {"PROCESS"}
