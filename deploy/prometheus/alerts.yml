@@ -1,5 +1,7 @@
 # The rules assume that node, account and stream names are unique among the scraped servers.
 # `runbook` is a path in the natsfleet repository.
+# increase() misses what a process has counted before its first scrape. The rules for single events therefore also
+# fire for any count of a process that has started within their range.
 groups:
   - name: natsfleet
     rules:
@@ -40,7 +42,10 @@ groups:
           summary: "The {{ $labels.role }} process of {{ $labels.instance }} restarted; see the log."
           runbook: docs/runbook.md#rolerestarted
       - alert: NatsfleetInternalError
-        expr: increase(natsfleet_internal_errors_total[15m]) > 0
+        expr: |
+          increase(natsfleet_internal_errors_total[15m]) > 0
+          or natsfleet_internal_errors_total > 0
+          and on (instance) time() - natsfleet_process_start_time_seconds{role="supervisor"} < 900
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.role }} process of {{ $labels.instance }} had an internal error; the log has the traceback."
@@ -94,13 +99,19 @@ groups:
           summary: "{{ $labels.instance }} keeps winning elections; check the network and disks of its peers."
           runbook: docs/runbook.md#frequentelections
       - alert: NatsfleetQuorumRecovered
-        expr: increase(natsfleet_jetstream_recoveries_total[1h]) > 0
+        expr: |
+          increase(natsfleet_jetstream_recoveries_total[1h]) > 0
+          or natsfleet_jetstream_recoveries_total > 0
+          and on (instance) time() - natsfleet_process_start_time_seconds{role="jetstream"} < 3600
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} recovered a group after a lost quorum; its newest messages may be lost."
           runbook: docs/runbook.md#quorumrecovered
       - alert: NatsfleetMessagesLost
-        expr: increase(natsfleet_jetstream_lost_messages_total[1h]) > 0
+        expr: |
+          increase(natsfleet_jetstream_lost_messages_total[1h]) > 0
+          or natsfleet_jetstream_lost_messages_total > 0
+          and on (instance) time() - natsfleet_process_start_time_seconds{role="jetstream"} < 3600
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has a stream that lost messages to damaged files; see lost in its stream info."
@@ -113,7 +124,10 @@ groups:
           summary: "{{ $labels.instance }} has messages that it can neither read nor repair; check its disk and its peers."
           runbook: docs/runbook.md#replicadamaged
       - alert: NatsfleetMessagesRepaired
-        expr: increase(natsfleet_jetstream_repaired_messages_total[1h]) > 0
+        expr: |
+          increase(natsfleet_jetstream_repaired_messages_total[1h]) > 0
+          or natsfleet_jetstream_repaired_messages_total > 0
+          and on (instance) time() - natsfleet_process_start_time_seconds{role="jetstream"} < 3600
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} repaired damaged messages; check its disk."

@@ -5,6 +5,7 @@ import re
 import shutil
 from urllib.parse import quote
 
+import pytest
 import yaml
 
 from tests.faults.lengths import is_long_run
@@ -46,6 +47,42 @@ def test_promtool_covers_every_rule(tmp_path):
         (folder / "alerts.yml").write_text(yaml.safe_dump({"groups": [group | {"rules": [rule]}]}))
         (folder / "test.yml").write_text(yaml.safe_dump(suite | {"tests": [test]}))
     run(find_tool("promtool"), "test", "rules", *tmp_path.glob("*/test.yml"))
+
+
+@pytest.mark.parametrize(
+    ("alert", "counter", "role", "minutes"),
+    [
+        ("QuorumRecovered", "jetstream_recoveries_total{", "jetstream", 60),
+        ("MessagesLost", "jetstream_lost_messages_total{", "jetstream", 60),
+        ("MessagesRepaired", "jetstream_repaired_messages_total{", "jetstream", 60),
+        ("InternalError", 'internal_errors_total{role="jetstream",', "supervisor", 15),
+    ],
+)
+def test_alert_sees_what_was_counted_before_the_first_scrape(tmp_path, alert, counter, role, minutes):
+    """Each node starts at minute 100, except for `old`, which Prometheus only begins to scrape then."""
+    nodes = {
+        "new": ("_x100 1x70", "_x100 6000x70"),
+        "again": ("1x170", "0x99 6000x70"),
+        "healthy": ("_x100 0x70", "_x100 6000x70"),
+        "old": ("_x100 1x70", "_x100 0x70"),
+    }
+    names = (counter, f'process_start_time_seconds{{role="{role}",')
+    series = [
+        {"series": f'natsfleet_{name}instance="{node}"}}', "values": values}
+        for node, both in nodes.items()
+        for name, values in zip(names, both, strict=True)
+    ]
+    firing = [{"labels": f'{{instance="{node}"}}', "value": 1} for node in ("new", "again")]
+    checks = [
+        {"expr": "count by (instance) (ALERTS)", "eval_time": f"{minute}m", "exp_samples": expected}
+        for minute, expected in ((99, []), (100, firing), (99 + minutes, firing), (101 + minutes, []))
+    ]
+    [group] = yaml.safe_load(RULES)["groups"]
+    rules = [rule for rule in group["rules"] if rule["alert"] == f"Natsfleet{alert}"]
+    (tmp_path / "alerts.yml").write_text(yaml.safe_dump({"groups": [group | {"rules": rules}]}))
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": ["alerts.yml"], "tests": [test]}))
+    assert "SUCCESS" in run(find_tool("promtool"), "test", "rules", tmp_path / "test.yml")
 
 
 def monitored_cluster(folder):
