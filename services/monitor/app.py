@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -169,21 +170,28 @@ async def _serve(
         asyncio.create_task(server.serve(sockets=[socket.socket(fileno=os.dup(plan.sockets[name]))]))
         for name, server in servers.items()
     ]
-    if (otlp := plan.options.fleet.otlp) is not None:
-        tasks.append(asyncio.create_task(_export_spans(otlp, router, log)))
+    otlp = plan.options.fleet.otlp
+    exports = [asyncio.create_task(_export_spans(otlp, router, log))] if otlp is not None else []
     if not servers:
         channel.send(Ready())
     if plan.is_separate or MONITORING_LISTENER in apps or otlp is not None:
         tasks.append(asyncio.create_task(router.keep_connected()))
     on_reload = partial(_apply_reload, servers.get(MONITORING_LISTENER), console, log)
     tasks.append(asyncio.create_task(serve_control(channel, on_reload)))
-    done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    done, _ = await asyncio.wait(tasks + exports, return_when=asyncio.FIRST_COMPLETED)
+    for task in exports:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
     for task in done:
         task.result()  # re-raise the task's exception
 
 
 async def _export_spans(options: OtlpOptions, router: RouterConnection, log: Logger) -> None:
-    """Subscribe before the link opens, and then log the SDK's warnings, which come from another thread."""
+    """Subscribe before the link opens, and then log the SDK's warnings, which come from another thread.
+
+    When it is cancelled, it sends the spans that are still queued.
+    """
     from services.monitor.spans import SpanExporter  # Lazy import: large library.
 
     exporter = SpanExporter(options, server_name=router.servers.local.name)
@@ -192,11 +200,17 @@ async def _export_spans(options: OtlpOptions, router: RouterConnection, log: Log
         with Boundary(log, "the export of a trace"):
             exporter.export(payload)
 
-    router.link.subscribe(TRACES, export)
-    while True:
-        await asyncio.sleep(1)
-        if text := exporter.warnings.take():
+    def warn(text: str) -> None:
+        if text:
             log.warn(f"Cannot export all spans to {options.endpoint}: {text}")
+
+    router.link.subscribe(TRACES, export)
+    try:
+        while True:
+            await asyncio.sleep(1)
+            warn(exporter.warnings.take())
+    finally:
+        warn(exporter.stop())
 
 
 def _apply_reload(server: WebServer | None, console: OnDemand | None, log: Logger, options: Options) -> None:

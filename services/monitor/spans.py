@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from typing import Final
 from urllib.parse import urlsplit
@@ -24,6 +25,7 @@ from services.shared.wire.untrusted_json import decode_json
 QUEUED_SPANS_MAX: Final = 16_384
 SEND_DELAY_MS: Final = 1000
 LOG_INTERVAL_S: Final = 60
+STOP_TIMEOUT_S: Final = 1
 
 
 class SdkWarnings(logging.Handler):
@@ -60,7 +62,18 @@ class SpanExporter:
         names = {"service.name": "natsfleet", "service.version": PRODUCT_VERSION, "service.instance.id": server_name}
         provider = TracerProvider(ALWAYS_ON, Resource.create(names), shutdown_on_exit=False)
         provider.add_span_processor(BatchSpanProcessor(exporter, QUEUED_SPANS_MAX, SEND_DELAY_MS))
+        self._provider = provider
         self._tracer = provider.get_tracer("natsfleet", PRODUCT_VERSION)
+
+    def stop(self) -> str:
+        """Send the queued spans, and return what went wrong, if anything did."""
+        # The SDK ignores the timeout of a flush, and its shutdown waits for up to 30 s.
+        sending = threading.Thread(target=self._provider.shutdown, daemon=True)
+        sending.start()
+        sending.join(STOP_TIMEOUT_S)
+        if sending.is_alive():
+            return f"it has not taken the last spans within {STOP_TIMEOUT_S} s"
+        return self.warnings.take()
 
     def export(self, payload: bytes) -> None:
         """Export a router's report. A message whose `traceparent` is malformed or not sampled has no spans."""

@@ -1,17 +1,21 @@
 """`fleet { otlp }` exports spans, directly to the test's receiver or through a real collector."""
 
+import signal
+import socket
 import subprocess
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import trio
 import yaml
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block
 from tests.kit.jetstream_clusters import JetStreamCluster
+from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
 from tests.kit.tools import find_tool
 
@@ -32,7 +36,7 @@ class Receiver(ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
         self.spans, self.bodies, self.logins = [], b"", set()
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.url, self.path = f"http://127.0.0.1:{self.server_port}", "/v1/traces"
 
     def find(self, number):
         return [span for span in self.spans if span["trace"] == number]
@@ -40,7 +44,7 @@ class Receiver(ThreadingHTTPServer):
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
-        assert self.path == "/v1/traces"
+        assert self.path == self.server.path
         self.server.bodies += (body := self.rfile.read(int(self.headers["Content-Length"])))
         self.server.logins.add(self.headers["Authorization"])
         for node in ExportTraceServiceRequest.FromString(body).resource_spans:
@@ -136,3 +140,27 @@ async def test_collector_that_is_down_is_logged(fleet):
     async with cluster.client() as js:
         assert (await js.publish("ORDERS.new", b"", traceparent(1)))["seq"] == 21
     await cluster.wait_for_log("n1", "Cannot export all spans")
+
+
+async def stop_after_a_span(fleet, endpoint):
+    cluster = JetStreamCluster(fleet, 1).start(more=f'fleet {{ otlp {{ endpoint: "{endpoint}" }} }}')
+    await cluster.seed()
+    async with cluster.client() as js:
+        await js.publish("ORDERS.new", b"", traceparent(1))
+    # The answer passes through the link on which the monitor gets the trace.
+    await get(server := fleet["n1"], "/varz")
+    server.signal(signal.SIGTERM)
+    await trio.to_thread.run_sync(server.wait_exit)
+    return server.log_text()
+
+
+async def test_clean_stop_sends_the_last_spans_to_the_path_of_the_endpoint(fleet, receiver):
+    receiver.path = "/tenant/spans"
+    log = await stop_after_a_span(fleet, receiver.url + receiver.path)
+    assert receiver.find(1) and "Cannot export" not in log
+
+
+async def test_stop_does_not_wait_for_a_silent_collector(fleet):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        log = await stop_after_a_span(fleet, f"http://127.0.0.1:{silent.getsockname()[1]}")
+    assert "has not taken the last spans within 1 s" in log and "did not stop in time" not in log
