@@ -31,6 +31,8 @@ FROM ${RUNTIME_IMAGE} AS server
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends wget netcat-openbsd procps \
     && rm -rf /var/lib/apt/lists/*
+# The base image has no bytecode for the standard library, and the server's user cannot write it at a start.
+RUN python3 -m compileall -q -x '/(tests?|site-packages)/' "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 RUN useradd --system --uid 10001 --home-dir /var/lib/natsfleet --create-home natsfleet \
     && install --directory --owner natsfleet --mode 700 /etc/natsfleet/secrets /etc/natsfleet/edge-secrets \
     && install --directory --owner natsfleet /data

@@ -1,13 +1,18 @@
 """The image in place of the official one: its entry point, default configurations, volumes and health check."""
 
 import re
+import shutil
+import sys
+import sysconfig
+from importlib.util import cache_from_source
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from tests.kit.eventually import eventually_blocking
 from tests.operations.compose_project import config_of
-from tests.operations.host import get_page, message_count, nats
+from tests.operations.host import get_page, message_count, nats, run
 from tests.operations.image import USER_ID, read_stage
 
 HEALTHZ = "http://localhost:8222/healthz"
@@ -258,3 +263,14 @@ def test_python_and_docs_are_copied_after_the_engine_is_compiled():
     compiled = next(index for index, step in enumerate(steps) if "maturin build" in step)
     copied = {source for step in steps[:compiled] if step.startswith("COPY") for source in step.split()[1:-1]}
     assert "engine" in copied and copied.isdisjoint({"services", "README.md", "docs", "."})
+
+
+def test_image_has_bytecode_for_the_standard_library(tmp_path):
+    """The step runs on a copy of this Python's library, which has no bytecode, like that of the base image."""
+    source = Path(sysconfig.get_path("stdlib"))
+    library = tmp_path / source.relative_to(sys.base_prefix)
+    shutil.copytree(source, library, ignore=shutil.ignore_patterns("__pycache__", "site-packages", "test", "config-*"))
+    [step] = [text for name, text in read_stage("server") if name == "RUN" and "compileall" in text]
+    run("sh", "-c", step, PATH=f"{Path(sys.executable).parent}:/bin", PYTHONHOME=str(tmp_path))
+    modules = [path for path in library.rglob("*.py") if "tests" not in path.relative_to(library).parts]
+    assert len(modules) > 400 and [path for path in modules if not Path(cache_from_source(path)).exists()] == []
