@@ -4,10 +4,21 @@ on:
 permissions: {contents: read}
 
 jobs:
-  build:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag names the version
+        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
+
+  wheels:
+    needs: version
+    uses: ./.github/workflows/wheels.yml
+
+  images:
+    needs: wheels
     strategy:
       matrix:
-        # The wheel needs the glibc of its runner, or a newer one.
         include:
           - {runner: ubuntu-24.04, architecture: amd64}
           - {runner: ubuntu-24.04-arm, architecture: arm64}
@@ -15,15 +26,6 @@ jobs:
     permissions: {contents: read, packages: write}
     steps:
       - uses: actions/checkout@v4
-      - name: Check that the tag names the version
-        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
-      - run: make wheel
-      - name: Check that the installed wheel runs
-        run: .tools/installed/bin/natsfleet server -t -c deploy/configs/container.conf
-      - uses: actions/upload-artifact@v4
-        with:
-          name: wheel-${{ matrix.architecture }}
-          path: dist
       - uses: docker/login-action@v3
         with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}
       - name: Build and push this architecture's images
@@ -37,7 +39,7 @@ jobs:
 
   # The version's own tags and its release page appear only after both architectures have been built.
   publish:
-    needs: build
+    needs: images
     runs-on: ubuntu-24.04
     permissions: {contents: write, packages: write}
     steps:

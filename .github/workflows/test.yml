@@ -9,7 +9,11 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
       - run: make test
+
+  wheels:
+    uses: ./.github/workflows/wheels.yml
 
   # These need root, for network namespaces, for loop mounts and for Debian's packages, which `make tools` installs.
   as-root:
@@ -21,10 +25,8 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
-        with: {go-version: stable, cache: false}
-      - uses: mamba-org/setup-micromamba@v2
-        with: {init-shell: none}
+      - uses: ./.github/actions/rust
+      - uses: ./.github/actions/test-tools
       - run: sudo --preserve-env env "PATH=$PATH" make ${{ matrix.target }}
 
   # The oldest interpreter is also tested with the lowest dependencies.
@@ -32,10 +34,8 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
-        with: {go-version: stable, cache: false}
-      - uses: mamba-org/setup-micromamba@v2
-        with: {init-shell: none}
+      - uses: ./.github/actions/rust
+      - uses: ./.github/actions/test-tools
       - uses: actions/setup-python@v5
         with:
           python-version: |

@@ -33,10 +33,8 @@ jobs:
       # The earlier releases are built from the history.
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}
-      - uses: actions/setup-go@v5
-        with: {go-version: stable, cache: false}
-      - uses: mamba-org/setup-micromamba@v2
-        with: {init-shell: none}
+      - uses: ./.github/actions/rust
+      - uses: ./.github/actions/test-tools
       # The limit leaves time for the summary and the upload. The runner itself could not signal root's processes.
       - run: sudo --preserve-env env "PATH=$PATH" timeout --foreground 340m make ${{ matrix.target }} STEPS=${{ matrix.step }}
       - uses: actions/upload-artifact@v4
