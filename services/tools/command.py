@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import signal
 import sys
 import threading
@@ -21,8 +22,12 @@ TERMINATING: Final = threading.Event()
 
 
 def progress(text: str) -> None:
-    """Print a line and flush it, so that it appears immediately in a pipe."""
-    print(text, flush=True)
+    """Print a line and flush it, so that it appears immediately in a pipe. A reader such as `head` may leave early."""
+    try:
+        print(text, flush=True)
+    except BrokenPipeError:
+        with open(os.devnull, "w") as nowhere:
+            os.dup2(nowhere.fileno(), sys.stdout.fileno())
 
 
 def _terminate(*_: object) -> None:

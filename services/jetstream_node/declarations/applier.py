@@ -22,6 +22,7 @@ from services.shared.engine.operations import META
 from services.shared.process.ticks import find_next_tick
 from services.shared.system.reports import StreamName, UnappliedDeclaration
 from services.shared.telemetry.log import About
+from services.shared.wire.edge import MIRROR_API
 from services.shared.wire.go_json.encoding import encode_struct
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -99,8 +100,12 @@ class DeclarationApplier:
                 await self._reloaded.wait()
 
     def _take_replaced(self) -> Iterator[DeclaredStream]:
+        """A deleted stream stays away, unless it is a site's mirror. Nobody is at the site to reload its server."""
         for each in self._declared:
-            if each.name in self._groups and self._find_group(each.name) not in (None, self._groups[each.name]):
+            if each.name not in self._groups or (group := self._find_group(each.name)) == self._groups[each.name]:
+                continue
+            mirror = each.config.mirror
+            if group is not None or (mirror is not None and mirror.external.api == MIRROR_API):
                 del self._groups[each.name]
                 yield each
 

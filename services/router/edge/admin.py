@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from pathlib import Path
 from typing import Final
@@ -72,11 +72,12 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
                 raise EnrolmentError(f"{name} has a key already. To give it to another device, add --replace")
             return replace(new, group=request.group or (old.group if old is not None and not old.revoked_s else ""))
 
-        invite((await self.records.read(name)).record)
+        invite(earlier := (await self.records.read(name)).record)
+        warnings = [f"there was no site {name} to replace"] if request.replaces and earlier is None else []
         await create_hub_streams(self.client, hub_streams := list_hub_streams(self.edge, name))
         return SiteResponse(
             records=[await self._change(name, invite)],
-            warnings=self._list_warnings(),
+            warnings=warnings + self._list_warnings(),
             hub=hub,
             site_streams=[build_api_config(each) for each in list_site_streams(self.edge, name)],
             hub_streams=[each.name for each in hub_streams],
@@ -96,8 +97,12 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
                 async for record, seq in stored:
                     page += [] if record is None else [record]
                     if len(page) == PAGE_SITES:
-                        return SiteResponse(records=page, after=seq)
-        return SiteResponse(records=page)
+                        return SiteResponse(records=page, after=seq, warnings=self._list_lost_groups(page))
+        return SiteResponse(records=page, warnings=self._list_lost_groups(page))
+
+    def _list_lost_groups(self, records: Iterable[SiteRecord]) -> list[str]:
+        lost = {each.group for each in records if each.group and not each.revoked_s} - self.edge.groups.keys()
+        return [f"the edge block has no group {quote(name)}, so it grants its sites nothing" for name in sorted(lost)]
 
     async def _update(self, name: str, change: Callable[[SiteRecord], SiteRecord]) -> SiteResponse:
         missing = EnrolmentError(f"there is no site {quote(name)}; `natsfleet edge list` shows all")

@@ -103,10 +103,13 @@ async def set_group(client: Client, name: str, group: str) -> Mapping[str, objec
 
 async def list_sites(client: Client) -> Mapping[str, object]:
     page = await _ask(client, enrolment.ListSites())
-    records = {each.name: each for each in page.records}
+    records, warnings = {each.name: each for each in page.records}, set(page.warnings)
     while page.after:
         page = await _ask(client, enrolment.ListSites(page.after))
         records |= {each.name: each for each in page.records}
+        warnings.update(page.warnings)
+    for warning in sorted(warnings):
+        _note(f"Warning: {warning}.")
     connected = (await _ask(client, enrolment.ListConnected())).connected
     rows = [_describe(records[name], connected.get(name, "")) for name in sorted(records)]
     table = [_Row("SITE", "STATE", "NODE", "GROUP", "TIME", "KEY"), *rows]

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
 from services.shared.client.errors import CommandError
+from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind
 from services.shared.system.enrolment import hash_secret
@@ -17,6 +19,8 @@ from services.tools.init.directory import SecretsDirectory
 
 TOKEN_FILE: Final = "join.token"
 """The token that the directory was last set up with. It is written last."""
+EXIT_TIMEOUT_S: Final = 5.0
+"""How long to wait for a server that is still exiting."""
 
 
 def set_up_site(directory: Path, text: str | None) -> str:
@@ -33,6 +37,7 @@ def set_up_site(directory: Path, text: str | None) -> str:
     assert token is not None, "one of them was checked above"
     if earlier is not None and earlier.name != token.name:
         raise CommandError(f"{directory} belongs to the site {earlier.name}; give {token.name} another --dir")
+    _check_stopped(directory / "jetstream", token.name)
     if earlier is not None and not files.has("site.nk") and token == earlier:
         raise CommandError(
             f"the site's key {directory / 'site.nk'} is missing; `edge add --replace` issues a new token"
@@ -53,3 +58,12 @@ def set_up_site(directory: Path, text: str | None) -> str:
         outlook = "The site works without it, and joins if it connects before the token expires."
         progress(f"The hub has not answered ({failure}). {outlook}" if failure else f"{token.name} has joined its hub.")
     return token.name
+
+
+def _check_stopped(store: Path, name: str) -> None:
+    """A running server would keep its earlier key, and a second one would take its connection before it fails."""
+    if (store / LOCK_FILE).exists():
+        try:
+            os.close(lock_directory(str(store), holder=name, timeout_s=EXIT_TIMEOUT_S))
+        except DirectoryLockedError as error:
+            raise CommandError(f"{error}; stop it first") from None

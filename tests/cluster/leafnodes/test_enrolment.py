@@ -393,11 +393,14 @@ async def test_hub_reports_a_copy_that_it_cannot_create_and_tries_again(fleet: D
     await hub.enrol("shop")
     async with jetstream_client(fleet["n1"]) as center:
         await center.create_stream("LOGS_shop")
-        hub.reload(TEMPLATE.replace("streams {", 'streams { LOGS { subjects: ["logs.>"], hub {} }\n'))
+        hub.reload(template := TEMPLATE.replace("streams {", 'streams { LOGS { subjects: ["logs.>"], hub {} }\n'))
         problem = await until_problem(fleet["n1"], "DeclarationNotApplied")
         assert (problem["stream"], "does not source LOGS" in problem["cause"]) == ("LOGS_shop", True)
         await center.api("STREAM.DELETE.LOGS_shop")
         await until_streams(center, "LOGS_shop")
+        await center.api("STREAM.DELETE.EVENTS_shop")
+        hub.reload(template)
+        await until_streams(center, "EVENTS_shop")
 
     async def has_ended() -> bool:
         return not await problems(fleet["n1"], "DeclarationNotApplied")
@@ -427,3 +430,27 @@ async def test_site_with_accounts_links_the_one_that_has_jetstream(fleet: Deploy
     hub.start_site("shop", f"{accounts}\nno_auth_user: till")
     async with jetstream_client(fleet["n1"]) as center, jetstream_client(fleet["shop"]) as shop:
         await check_flows(center, shop)
+
+
+async def test_hub_resets_a_mirror_of_a_site_by_deleting_it(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet)
+    site = await hub.enrol("shop")
+    async with jetstream_client(fleet["n1"]) as center, jetstream_client(site) as shop:
+        await check_flows(center, shop)
+        assert await center.try_api("STREAM.DELETE.KV_settings", domain="shop")
+        await until_streams(shop, "KV_settings")
+        await shop.wait_for_messages("KV_settings", 1)
+
+
+async def test_commands_point_out_likely_mistakes(fleet: Deployment) -> None:
+    hub = EdgeHub(fleet, edge=f"{TEMPLATE}groups {{ tills {{}} }}")
+    await hub.enrol("shop", "--group", "tills")
+    assert "no site shpo to replace" in (await hub.add("shpo", "--replace"))["stderr"]
+    running = await run_edge("join", "--dir", fleet.folder / "shop", fails=True)
+    assert "stop it first" in running["error"]
+    hub.reload(TEMPLATE)
+    assert 'has no group "tills"' in (await hub.run("list"))["stderr"]
+    environment = server_environment() | {"NATSFLEET_LOCAL_NODE": str(fleet["n1"].pid)}
+    with subprocess.Popen([find_natsfleet(), "edge", "list"], env=environment, stdout=subprocess.PIPE) as unread:
+        unread.stdout.close()
+    assert unread.returncode == 0
