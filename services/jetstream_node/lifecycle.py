@@ -273,7 +273,9 @@ class JetStreamNode:
             return
         if core.settings.auto_finalize:
             core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once all nodes can read it")
-            maintenance = Maintenance(machine, core.nodes, core.leaders, core.reconciler, core.transfers, core.rpc)
+            maintenance = Maintenance(
+                machine, core.nodes, core.leaders, core.reconciler, core.transfers, core.rpc, self._api.remover
+            )
             nursery.start_soon(maintenance.finalize_when_possible)
         else:
             core.resources.log.warn(

@@ -24,6 +24,7 @@ from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
+from services.jetstream_node.api.meta_leader.node_removal import NodeRemover
 from services.jetstream_node.api.serving.backup_access import BackupAccess
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
@@ -123,6 +124,7 @@ class Api(Struct, frozen=True, kw_only=True):
     terms: RequestTerms
     assigner: StreamAssigner
     mover: StreamMover
+    remover: NodeRemover
     purger: AccountPurger
     backups: BackupTransfers
     backup_access: BackupAccess
@@ -220,6 +222,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         guest_of=file.guest_of,
         has_gateway=not settings.standalone and options.gateway is not None and options.gateway.port != 0,
         follows_claims=True,
+        removes_nodes=True,
     )
     nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
     reads = EngineReads(worker, accounts, leaders, nodes, settings)
@@ -305,6 +308,18 @@ def build_api(core: Core) -> Api:
     )
     assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise, log)
     mover = StreamMover(assigner, core.meta.machine, selector, core.nodes, core.rpc, core.registry)
+    remover = NodeRemover(
+        assigner,
+        mover,
+        meta=core.meta,
+        store=store,
+        nodes=core.nodes,
+        leaders=core.leaders,
+        transfers=core.transfers,
+        rpc=core.rpc,
+        publisher=publisher,
+        context=core.info_builder.context,
+    )
     purger = AccountPurger(core.meta, assigner, core.leaders, log)
     capacity = Capacity(core.registry, settings)
     backups = BackupTransfers(
@@ -333,7 +348,7 @@ def build_api(core: Core) -> Api:
             ),
         ),
         ClusterHandlers(
-            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise, purger
+            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, remover, purger
         ),
         BackupHandlers(store, assigner, purger, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),
@@ -370,6 +385,7 @@ def build_api(core: Core) -> Api:
         terms=terms,
         assigner=assigner,
         mover=mover,
+        remover=remover,
         purger=purger,
         backups=backups,
         backup_access=access,
@@ -417,7 +433,7 @@ def build_monitoring(
             list_unapplied,
         ),
         StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
-        Maintenance(machine, core.nodes, leaders, core.reconciler, core.transfers, core.rpc),
+        Maintenance(machine, core.nodes, leaders, core.reconciler, core.transfers, core.rpc, api.remover),
         log=core.resources.log,
         collect_counts=core.reads.collect_counts,
     )

@@ -26,8 +26,10 @@ from services.shared.config.summary import Action, ConfigChanges
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
 from services.shared.process.maintenance import ReloadResponse
+from services.shared.system.removal import Removal
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress, run_command
+from services.tools.removal import remove_nodes
 from services.tools.spread import SystemResponse, spread_clients
 
 ACTION_TIMEOUT_S: Final = 120.0
@@ -36,6 +38,7 @@ _ACTIONS: Final = {
     "drain": "move all Raft leaders off the node",
     "balance": "transfer stream leadership from the node to spread leaders evenly; run it for every node",
     "spread": "close surplus client connections in the node's cluster, so that they reconnect to other nodes",
+    "remove": "move the replicas off the named nodes and take those out of the cluster; run it beside any node",
     "finalize": "let the cluster write the newest stored format, which rules out a rollback",
     "changes": "tell how the local node's configuration differs from its files, and whether a reload suffices",
     "reload": "reload the local node's configuration, and report a rejection",
@@ -89,6 +92,11 @@ def main(arguments: list[str]) -> int:
         "action", choices=_ACTIONS, help=". ".join(f"{name}: {text}" for name, text in _ACTIONS.items())
     )
     parser.add_argument("node", nargs="?", help="the server_name of the node (default: the local one)")
+    parser.add_argument("more_nodes", nargs="*", metavar="node", help="remove: further nodes to remove together")
+    parser.add_argument("--keep", metavar="NODE,...", help="remove: remove all other nodes of these nodes' cluster")
+    parser.add_argument(
+        "--force", action="store_true", help="remove: give up the messages that only nodes that are down have"
+    )
     parser.add_argument(
         "--contents", action="store_true", help="changes: add to the JSON the files in use, with their secrets"
     )
@@ -97,7 +105,26 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_intermixed_args(arguments)
     if options.node == "":
         parser.error("the name of the node is empty")
+    if options.action == "remove":
+        removal = _parse_removal(parser, options)
+        return run_command(parser.prog, lambda: _remove(options, removal), as_json=options.json, handles_sigterm=True)
+    if options.more_nodes or options.keep is not None or options.force:
+        parser.error("only remove takes several nodes, --keep or --force")
     return run_command(parser.prog, lambda: _run(options), as_json=options.json)
+
+
+def _parse_removal(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Removal:
+    nodes = () if options.node is None else (options.node, *options.more_nodes)
+    keep = () if options.keep is None else tuple(options.keep.split(","))
+    if bool(nodes) == bool(keep):
+        parser.error("remove needs either the names of the nodes or --keep")
+    if not all((*nodes, *keep)):
+        parser.error("the name of a node is empty")
+    return Removal(nodes=nodes, keep=keep, force=options.force)
+
+
+def _remove(options: argparse.Namespace, removal: Removal) -> Mapping[str, object]:
+    return asyncio.run(remove_nodes(choose_connection(options, node=""), removal))
 
 
 def _run(options: argparse.Namespace) -> Mapping[str, object]:

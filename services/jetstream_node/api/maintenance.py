@@ -1,4 +1,4 @@
-"""The system requests behind `natsfleet admin`: move leaders off a node, rebalance them, finalize an upgrade."""
+"""The system requests behind `natsfleet admin`: move or rebalance leaders, remove a node, finalize an upgrade."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final, Literal
 import msgspec
 import trio
 
+from services.jetstream_node.api.meta_leader.node_removal import NodeRemover
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.stepdown import balance_leaders
@@ -19,6 +20,7 @@ from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.engine.operations import META
+from services.shared.system.removal import Removal, RemovalStatus
 from services.shared.wire.jetstream_errors import ErrorCode
 
 TRANSFERS_AT_ONCE: Final = 64
@@ -31,7 +33,8 @@ ANY_FOLLOWER: Final = 0
 class MaintenanceRequest(msgspec.Struct, frozen=True):
     """The body of `$SYS.REQ.SERVER.<id>.MAINTENANCE`."""
 
-    action: Literal["drain", "balance", "finalize"]
+    action: Literal["drain", "balance", "finalize", "remove"]
+    removal: Removal = Removal()
 
 
 class Maintenance:
@@ -45,7 +48,9 @@ class Maintenance:
         reconciler: Reconciler,
         transfers: LeaderTransfers,
         rpc: PeerRpc,
+        remover: NodeRemover,
     ) -> None:
+        self._remover = remover
         self._machine = machine
         self._nodes = nodes
         self._leaders = leaders
@@ -53,8 +58,10 @@ class Maintenance:
         self._transfers = transfers
         self._rpc = rpc
 
-    async def run(self, request: MaintenanceRequest) -> str:
+    async def run(self, request: MaintenanceRequest) -> str | RemovalStatus:
         """Run the action and return a summary for the operator. Raise ApiError on failure."""
+        if request.action == "remove":
+            return await self._remover.advance(request.removal)
         if request.action == "finalize":
             return await self._finalize()
         peers = {group: assignment.peers for group, assignment in self._machine.by_group.items()}

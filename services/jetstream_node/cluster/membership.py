@@ -25,6 +25,8 @@ REJOIN_GRACE_NS: Final = 3_000_000_000
 """Time that a returning node needs to establish routes to all peers."""
 ABSENT_AFTER_NS: Final = 10_000_000_000
 """A node that has been silent for this long is probably not just restarting."""
+EXCLUSION_NS: Final = 30_000_000_000
+"""For this long after the last step of its removal, a node gets no new replicas."""
 OVERTAKEN_NS: Final = 1_000_000_000
 """For this long after the end of a peer's interest, an announcement of the same process may be an earlier one."""
 
@@ -56,6 +58,7 @@ class Membership:
         self._interest_ended_ns: dict[int, int] = {}
         self._started_ns = time.monotonic_ns()
         self._stalled_at: dict[int, float] = {}
+        self._excluded_until_ns: dict[int, int] = {}
         self.conflict = ""
         """The error message while JetStream is suspended because another meta group holds data."""
         self.waiting_for = ""
@@ -188,6 +191,14 @@ class Membership:
     def has_left_within(self, node_id: int, duration_ns: int) -> bool:
         """Return whether a node is unreachable, although it has announced itself that recently."""
         return not self.is_online(node_id) and time.monotonic_ns() < self._roster.last_seen_ns(node_id) + duration_ns
+
+    def set_being_removed(self, node_id: int, *, is_being_removed: bool) -> None:
+        """Begin, renew or end a node's exclusion from placement. It expires, because a removal can be abandoned."""
+        self._excluded_until_ns[node_id] = time.monotonic_ns() + EXCLUSION_NS if is_being_removed else 0
+
+    def is_being_removed(self, node_id: int) -> bool:
+        """Return whether this node, as the meta leader, is moving the replicas off a node in order to remove it."""
+        return time.monotonic_ns() < self._excluded_until_ns.get(node_id, 0)
 
     def is_stable(self, node_id: int) -> bool:
         """Return whether a node has been online long enough to have routes to all peers."""

@@ -45,6 +45,12 @@ class StoredSizes:
             self._by_group[stream.group] = measured.get(stream.group, earlier.get(stream.group, 0))
             self.add_replicas(stream, stream.assignment.hosts)
 
+    def copy(self) -> StoredSizes:
+        """Return sizes that change independently of these."""
+        other = StoredSizes()
+        other._by_group, other._by_node = self._by_group, self._by_node.copy()
+        return other
+
     def add_replicas(self, stream: Stream, nodes: Iterable[int]) -> None:
         """Count a stream on further nodes, although they may not have copied it yet."""
         for node_id in nodes:
@@ -59,18 +65,28 @@ class StoredSizes:
 class PeerSelector:
     """Chooses the nodes that host a stream."""
 
-    def __init__(self, machine: MetaStateMachine, nodes: Membership, *, standalone: bool, unique_tag: str) -> None:
+    def __init__(
+        self,
+        machine: MetaStateMachine,
+        nodes: Membership,
+        *,
+        standalone: bool,
+        unique_tag: str,
+        sizes: StoredSizes | None = None,
+    ) -> None:
         self._machine = machine
         self._nodes = nodes
         self._standalone = standalone
         self._unique_tag = unique_tag
         self.pending: Final = NodeLoads()
         """The streams that are placed but not committed yet."""
-        self.sizes: Final = StoredSizes()
+        self.sizes: Final = sizes or StoredSizes()
 
-    def without_pending(self) -> PeerSelector:
-        """Return a selector for the same cluster whose `pending` loads are its own."""
-        return PeerSelector(self._machine, self._nodes, standalone=self._standalone, unique_tag=self._unique_tag)
+    def without_pending(self, *, sizes: StoredSizes | None = None) -> PeerSelector:
+        """Return a selector for the same cluster whose `pending` loads and `sizes` are its own."""
+        return PeerSelector(
+            self._machine, self._nodes, standalone=self._standalone, unique_tag=self._unique_tag, sizes=sizes
+        )
 
     def place_new(self, config: StreamConfig, *, reply: bytes) -> tuple[int, ...]:
         """Select peers for a new stream, by default in the cluster of the client that waits on `reply`.
@@ -140,6 +156,14 @@ class PeerSelector:
             return self.place(stream, stream.config, exclude=node_id)
         except ApiError:
             raise ApiError(ErrorCode.PEER_REMAP_FAILED) from None
+
+    def place_online(self, stream: Stream) -> tuple[int, ...]:
+        """Like `place` for an unchanged stream, but raise ApiError if a new peer would be a node that is down."""
+        peers = self.place(stream, stream.config)
+        if down := [each for each in peers if each not in stream.assignment.hosts and not self._nodes.is_online(each)]:
+            names = ", ".join(sorted(map(self._nodes.name_of, down)))
+            raise ApiError(ErrorCode.NO_SUITABLE_PEERS, f"no suitable peers for placement, {names} offline")
+        return peers
 
     def add_missing(self, stream: Stream, peers: tuple[int, ...]) -> tuple[int, ...]:
         """Return `peers` and as many online nodes as the stream lacks and can be placed on, but none that it is leaving."""
@@ -241,6 +265,7 @@ class PeerSelector:
             is_online=self._nodes.is_online(node_id),
             is_stalled=online is not None and online.is_stalled,
             is_stopping=online is not None and online.is_stopping,
+            is_being_removed=self._nodes.is_being_removed(node_id),
             streams=load.streams,
             memory_bytes=node.memory_bytes - load.memory_bytes,
             file_bytes=node.file_bytes - load.file_bytes,

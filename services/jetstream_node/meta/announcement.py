@@ -66,6 +66,8 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """The node is in lame duck mode or shuts down, so it is the last choice for a replica."""
     follows_claims: bool = False
     """Both the node and its router use the claims of ADR-0059."""
+    removes_nodes: bool = False
+    """As the meta leader, the node serves `natsfleet admin remove`."""
     has_own_jetstream: bool = False
     """The node answers API requests itself, so its peers need not wait for a hub."""
     declarations: str = ""

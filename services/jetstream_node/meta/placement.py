@@ -67,6 +67,7 @@ class Candidate(Struct, frozen=True, kw_only=True):
     is_stalled: bool = False
     """Its disk is slow or hung."""
     is_stopping: bool = False
+    is_being_removed: bool = False
     is_too_small: bool = False
     """It has no room for what the stream already stores."""
     waived_tags: Collection[str] = ()
@@ -144,6 +145,8 @@ def _choose(
 
 def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placement, reasons: _RejectionReasons) -> bool:
     tags = {tag.lower() for tag in candidate.tags}
+    if candidate.is_being_removed:
+        return reasons.add("server is being removed")
     if EXCLUDE_TAG in tags:
         return reasons.add("exclude tag set")
     for tag in placement.tags:

@@ -14,6 +14,8 @@ from services.shared.wire.times import SECOND_NS, rfc3339
 Severity: TypeAlias = Literal["critical", "warning"]
 
 PER_KIND_MAX: Final = 20
+_SCALE_BACK: Final = "After `kubectl scale`, scale back up, and then scale down with Helm."
+_REMOVE: Final = "If a node is gone for good, run `natsfleet admin remove NODE`."
 
 
 class Kind(NamedTuple):
@@ -22,9 +24,13 @@ class Kind(NamedTuple):
 
 
 KINDS: Final[Mapping[str, Kind]] = {
-    "MetaQuorumLost": Kind("critical", "Start the missing nodes. Until then, no stream can be created or changed."),
-    "NodeMissing": Kind("critical", "Check the node's process, log and network. Remove it if it is gone for good."),
-    "StreamQuorumLost": Kind("critical", "Start the missing nodes. Until then, the stream takes no messages."),
+    "MetaQuorumLost": Kind(
+        "critical", f"Start the missing nodes. Until then, no stream can be created or changed. {_SCALE_BACK}"
+    ),
+    "NodeMissing": Kind("critical", f"Check the node's process, log and network. {_SCALE_BACK} {_REMOVE}"),
+    "StreamQuorumLost": Kind(
+        "critical", f"Start the missing nodes. Until then, the stream takes no messages. {_SCALE_BACK} {_REMOVE}"
+    ),
     "MessagesLost": Kind("critical", "Check the disks. The stream's info lists the lost sequences."),
     "QuorumRecovered": Kind("critical", "Check whether the newest messages are missing, and publish them again."),
     "DiskFull": Kind("critical", "Free space or enlarge the volume, and check the disk for errors."),

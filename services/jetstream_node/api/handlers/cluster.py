@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
@@ -12,17 +10,16 @@ from services.jetstream_node.api.handlers.responses import Initiated, Success
 from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
+from services.jetstream_node.api.meta_leader.node_removal import NodeRemover
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.cluster.stepdown import choose_transferee
-from services.jetstream_node.meta import entries
 from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.schema.config import Placement
 from services.jetstream_node.schema.decoding import decode, decode_optional
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.streams.advisories import Advisory, server_removed
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.operations import META
@@ -41,10 +38,10 @@ class ClusterHandlers:
         registry: Registry,
         nodes: Membership,
         settings: NodeSettings,
-        advise: Callable[[int, Advisory], None],
+        remover: NodeRemover,
         purger: AccountPurger,
     ) -> None:
-        self._advise = advise
+        self._remover = remover
         self._purger = purger
         self._transfers = transfers
         self._meta = meta
@@ -169,14 +166,7 @@ class ClusterHandlers:
         """Remove a node from the meta group and reassign its streams where possible."""
         async with self._assigner.lock.hold():
             node_id = self._parse_server(request)
-            last_seen = self._nodes.peers().get(node_id, self._nodes.local)
-            advisory = server_removed(
-                server=self._nodes.name_of(node_id),
-                server_id=last_seen.server_id if last_seen.node_id == node_id else "",
-                cluster=self._nodes.cluster_of(node_id),
-            )
-            await self._meta.commit(entries.RemoveNode(node_id))
-            self._advise(request.account.number, advisory)
+            await self._remover.commit_removal(node_id)
         await self._mover.replace_removed(node_id, now=request.now)
         return Success()
 

@@ -10,6 +10,7 @@ import trio
 
 from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
 from services.jetstream_node.cluster.peer_selector import PeerSelector
+from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.rpc.messages import GetUsage, Usage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
@@ -87,6 +88,27 @@ class MoveCommitter:
                         nursery.start_soon(commit, account, stream, move, added)
             if failures:
                 raise failures[0]
+
+    async def rehearse(self, groups: Sequence[int]) -> dict[str, list[StreamAssignment]]:
+        """Place streams on online nodes without committing, and return those that do not fit, by the reason."""
+        if groups:
+            await self.measure()
+        selector = self._selector.without_pending(sizes=self._selector.sizes.copy())
+        unplaced: dict[str, list[StreamAssignment]] = {}
+        for group in groups:
+            await trio.lowlevel.checkpoint()
+            if (registered := self._registry.by_group.get(group)) is None:
+                continue
+            _, stream = registered
+            try:
+                added = [peer for peer in selector.place_online(stream) if peer not in stream.assignment.hosts]
+            except ApiError as error:
+                reason = f"{stream.config.num_replicas} replica(s), {error.description}"
+                unplaced.setdefault(reason, []).append(stream.assignment)
+            else:
+                selector.sizes.add_replicas(stream, added)
+                selector.pending.record(stream.config, added, 1)
+        return unplaced
 
     async def wait_until_reported(self, groups: Sequence[int]) -> None:
         """Wait until the leaders have applied the committed moves, so that stream info shows them."""

@@ -17,7 +17,8 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta.formats import require_format
 from services.jetstream_node.meta.placement import has_quorum
-from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.meta.removal import needs_move
+from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
@@ -195,6 +196,25 @@ class StreamMover:
                 f"peer remap failed: no other server can take {len(staying)} stream(s), such as "
                 f"{', '.join(staying[:NAMES_MAX])}; all other streams are leaving the server",
             )
+
+    def _list_unmoved(self, leaving: set[int]) -> list[int]:
+        hosted = (each for each in self._machine.by_group.values() if not leaving.isdisjoint(each.hosts))
+        return [each.group for each in hosted if needs_move(each, leaving)]
+
+    async def rehearse_vacating(self, leaving: set[int]) -> dict[str, list[StreamAssignment]]:
+        """Return the streams for which `vacate` would find no peers, by the reason. The caller must not hold the lock."""
+        return await self._commits.rehearse(self._list_unmoved(leaving))
+
+    async def vacate(self, leaving: set[int], *, now: str) -> None:
+        """Move the streams off nodes that are being removed, each to a full set of peers. This takes the lock."""
+
+        def plan(_: Account, stream: Stream) -> Move | None:
+            try:
+                return Move(self._selector.place_online(stream)) if needs_move(stream.assignment, leaving) else None
+            except ApiError:
+                return None  # the next rehearsal reports it
+
+        await self._commits.commit_each(self._list_unmoved(leaving), plan, now)
 
     async def replace_removed(self, node_id: int, *, now: str) -> None:
         """Reassign the streams of a node that was removed for good. One without a spare node runs with fewer replicas.
