@@ -81,8 +81,8 @@ class Lab(Deployment):
             self.renumber(host)
         return self._namespaces[host]
 
-    def renumber(self, host: str) -> None:
-        """Give a host new addresses and update its records. Its connections go silent."""
+    def renumber(self, host: str, *, updates_dns: bool = True) -> None:
+        """Give a host new addresses. Its connections go silent. Without `updates_dns`, its records stay for now."""
         ips = self._addresses[host] = self._ips(next(self._numbers))
         commands = (
             "addr flush dev eth0 scope global",
@@ -90,7 +90,8 @@ class Lab(Deployment):
             f"addr add {ips[6]}/64 dev eth0 nodad",
         )
         run_ip(*commands, netns=self._namespaces[host])
-        self._write_records()
+        if updates_dns:
+            self._write_records()
 
     def name_group(self, group: str, *hosts: str) -> str:
         """Give one name the addresses of several hosts, as a headless service has. Return the full name."""

@@ -32,6 +32,7 @@ _PATTERNS = (
     r"test_migration\.py::test_all_stream_types_migrate_with_consumers\[2\.1[12]\]",
     r"test_migration\.py::test_twenty_streams_move_under_writes_and_after_a_kill",
     r"test_mqtt\.py::test_acknowledged_messages_survive_kills_and_sessions_move",
+    r"test_new_address\.py|test_dead_node_is_removed_without_a_spare_one",
     r"test_production\.py",
     r"test_simultaneous_drills_are_each_named_in_time|test_healthy_cluster_raises_nothing",
     r"test_spans\.py::.*\[collector\]",
