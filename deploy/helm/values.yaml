@@ -1,16 +1,206 @@
-# Values for the official NATS chart. Push the image of deploy/Dockerfile to your registry, then:
+# Values for the official NATS chart (docs/howto/kubernetes.md). Push the image of deploy/Dockerfile to your registry, then:
 #   helm install nats nats/nats -f deploy/helm/values.yaml --set container.image.registry=REGISTRY
+# Put your own values into a second file. Helm replaces lists, so add your objects to `natsfleet.extraResources`.
 container:
   image:
     repository: natsfleet
     tag: 1.1.0
+  merge:
+    securityContext: &restricted
+      allowPrivilegeEscalation: false
+      capabilities: {drop: [ALL]}
+    # The chart's own timing keeps a pod that is healthy out of service for 10 to 20 s.
+    startupProbe: {initialDelaySeconds: 1, periodSeconds: 1, failureThreshold: 900}
+    readinessProbe: {initialDelaySeconds: 1, periodSeconds: 2, failureThreshold: 15}
+  patch:
+    - $tplYamlSpread: |
+        {{- with .Values.natsfleet.backup.secretName }}
+        - {op: add, path: /volumeMounts/-, value: {name: backup, mountPath: /var/run/backup, readOnly: true}}
+        {{- end }}
 
 # The image runs as user 10001, which must be able to write the volumes.
 podTemplate:
   merge:
+    metadata:
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: {$tplYaml: "{{ .Values.config.monitor.port | quote }}"}
+        prometheus.io/scheme: {$tplYaml: '{{ ternary "https" "http" .Values.config.monitor.tls.enabled }}'}
     spec:
-      securityContext: {runAsUser: 10001, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch}
+      securityContext:
+        runAsUser: 10001
+        runAsNonRoot: true
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+  patch:
+    - $tplYamlSpread: |
+        {{- with .Values.natsfleet.backup.secretName }}
+        - {op: add, path: /spec/volumes/-, value: {name: backup, secret: {secretName: {{ quote . }}}}}
+        {{- end }}
+
+reloader:
+  merge:
+    securityContext: *restricted
+
+# With the box, the chart adds a test pod that no value can fit to the restricted profile.
+natsBox: {enabled: false}
 
 config:
   cluster: {enabled: true, replicas: 3}
   jetstream: {enabled: true}
+  merge:
+    fleet:
+      console: {login: true}
+
+# The chart does not know these values. The templates in this file use them.
+natsfleet:
+  # The hook and the backup job run their commands in a pod of the cluster with `kubectl exec`, so they need no NATS login.
+  kubectlImage: registry.k8s.io/kubectl:v1.34.3
+  backup:
+    # deploy/helm/backup.yaml sets these.
+    schedule: ""
+    location: ""
+    secretName: ""
+    prune: ""
+  prometheusOperator:
+    enabled: false
+    # The labels by which your Prometheus selects its PodMonitors and rules.
+    labels: {}
+    # --set-file natsfleet.prometheusOperator.alerts=deploy/prometheus/alerts.yml
+    alerts: ""
+  extraResources: []
+  check:
+    $tplYaml: |
+      {{- $first := .Values.extraResources | default list | first | default dict }}
+      {{- if not (and (eq (len $first) 1) (contains "natsfleet.job" (toJson $first))) }}
+      {{- fail "your extraResources would replace the hook that makes scaling safe; move them to natsfleet.extraResources" }}
+      {{- end }}
+
+extraResources:
+  - $tplYamlSpread: |
+      {{- define "natsfleet.metadata" }}
+      name: {{ .name }}
+      namespace: {{ include "nats.namespace" .root }}
+      {{- with .annotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+
+      {{- define "natsfleet.access" }}
+      {{- $set := .root.Values.statefulSet.name }}
+      - apiVersion: v1
+        kind: ServiceAccount
+        metadata: {{ include "natsfleet.metadata" . | nindent 4 }}
+      - apiVersion: rbac.authorization.k8s.io/v1
+        kind: Role
+        metadata: {{ include "natsfleet.metadata" . | nindent 4 }}
+        rules:
+          - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $set }}], verbs: [get]}
+          - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+          - apiGroups: [""]
+            resources: [pods/exec]
+            verbs: [get, create]
+            # kubectl may choose a pod that is about to go, so this also has the names beyond the new replica count.
+            resourceNames: [{{ range until (add 32 .root.Values.config.cluster.replicas | int) }}{{ $set }}-{{ . }}, {{ end }}]
+      - apiVersion: rbac.authorization.k8s.io/v1
+        kind: RoleBinding
+        metadata: {{ include "natsfleet.metadata" . | nindent 4 }}
+        roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .name }}}
+        subjects: [{kind: ServiceAccount, name: {{ .name }}, namespace: {{ include "nats.namespace" .root }}}]
+      {{- end }}
+
+      {{- define "natsfleet.job" }}
+      backoffLimit: 2
+      template:
+        spec:
+          restartPolicy: Never
+          serviceAccountName: {{ .name }}
+          imagePullSecrets: [{{ range .root.Values.global.image.pullSecretNames }}{name: {{ quote . }}}, {{ end }}]
+          securityContext: {runAsUser: 10001, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+          containers:
+            - name: kubectl
+              image: {{ .root.Values.natsfleet.kubectlImage }}
+              securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+              resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 128Mi}}
+              command: [kubectl, exec, statefulset/{{ .root.Values.statefulSet.name }}, --container=nats, --, sh, -ec]
+              args: [{{ toJson .script }}]
+      {{- end }}
+
+      {{- $set := .Values.statefulSet.name }}
+      {{- if and .Values.config.cluster.enabled .Values.config.jetstream.enabled }}
+      {{- $replicas := int .Values.config.cluster.replicas }}
+      {{- $keep := list }}
+      {{- range until $replicas }}
+      {{- $keep = append $keep (printf "%s%s-%d" $.Values.config.serverNamePrefix $set .) }}
+      {{- end }}
+      {{- /* The running pods may have a release without the command. Their routes tell whether the cluster shrinks. */}}
+      {{- $script := join "\n" (list
+        (printf "if natsfleet admin --help | grep -q -e --keep; then exec natsfleet admin remove --local --keep %s; fi" (join "," $keep))
+        (printf "if grep -q '[/@]%s-%d[.]' /etc/nats-config/nats.conf; then" $set $replicas)
+        "  echo 'The running release cannot remove nodes. Upgrade it first, and then lower the replica count.' >&2; exit 1"
+        "fi") }}
+      {{- $hook := dict "root" . "name" (printf "%s-scale" $set) "script" $script "annotations" (dict
+        "helm.sh/hook" "pre-upgrade,pre-rollback"
+        "helm.sh/hook-weight" "-1"
+        "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded") }}
+      {{- include "natsfleet.access" $hook }}
+      {{- $_ := set $hook.annotations "helm.sh/hook-weight" "0" }}
+      {{- $_ := set $hook.annotations "helm.sh/hook-output-log-policy" "hook-failed" }}
+      - apiVersion: batch/v1
+        kind: Job
+        metadata: {{ include "natsfleet.metadata" $hook | nindent 4 }}
+        spec:
+          # kubectl can take a connection that breaks for a success, so a second run confirms the first.
+          completions: 2
+          {{- include "natsfleet.job" $hook | nindent 4 }}
+      {{- end }}
+
+      {{- with .Values.natsfleet.backup }}
+      {{- if .schedule }}
+      {{- $location := required "natsfleet.backup.location must name an S3 bucket, as in s3://backups/nats" .location }}
+      {{- $_ := required "natsfleet.backup.secretName must name the secret with the passphrase" .secretName }}
+      {{- $flags := printf "%s --passphrase-file /var/run/backup/passphrase" (squote $location) }}
+      {{- $script := printf "natsfleet backup %s --local --all-accounts" $flags }}
+      {{- with .prune }}
+      {{- $script = printf "%s\nnatsfleet backup prune %s %s" $script $flags . }}
+      {{- end }}
+      {{- $job := dict "root" $ "name" (printf "%s-backup" $set) "script" $script }}
+      {{- include "natsfleet.access" $job }}
+      - apiVersion: batch/v1
+        kind: CronJob
+        metadata: {{ include "natsfleet.metadata" $job | nindent 4 }}
+        spec:
+          schedule: {{ quote .schedule }}
+          concurrencyPolicy: Forbid
+          jobTemplate:
+            spec: {{ include "natsfleet.job" $job | nindent 8 }}
+      {{- end }}
+      {{- end }}
+
+      {{- with .Values.natsfleet.prometheusOperator }}
+      {{- if .enabled }}
+      - apiVersion: monitoring.coreos.com/v1
+        kind: PodMonitor
+        metadata: {name: {{ $set }}, namespace: {{ include "nats.namespace" $ }}, labels: {{ toJson .labels }}}
+        spec:
+          selector:
+            matchLabels: {{ include "nats.selectorLabels" $ | nindent 8 }}
+          podMetricsEndpoints:
+            - port: monitor
+              interval: 10s
+              scheme: {{ ternary "https" "http" $.Values.config.monitor.tls.enabled }}
+              # The alerts expect this job name. Unlike its address, a pod's name survives a restart.
+              relabelings:
+                - {action: replace, targetLabel: job, replacement: natsfleet}
+                - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+      - apiVersion: monitoring.coreos.com/v1
+        kind: PrometheusRule
+        metadata: {name: {{ $set }}, namespace: {{ include "nats.namespace" $ }}, labels: {{ toJson .labels }}}
+        spec: {{ required "add --set-file natsfleet.prometheusOperator.alerts=deploy/prometheus/alerts.yml" .alerts | nindent 4 }}
+      {{- end }}
+      {{- end }}
+
+      {{- range .Values.natsfleet.extraResources }}
+      - {{ toJson . }}
+      {{- end }}

@@ -1,0 +1,9 @@
+# Adds TLS for clients and routes to values.yaml (docs/howto/kubernetes.md#tls).
+# The secret has tls.crt, tls.key and ca.crt, as cert-manager writes them.
+tlsCA: {enabled: true, secretName: nats-tls}
+
+config:
+  nats:
+    tls: {enabled: true, secretName: nats-tls}
+  cluster:
+    tls: {enabled: true, secretName: nats-tls}
