@@ -118,7 +118,8 @@ async def test_dead_nodes_are_removed_only_with_force_if_they_may_have_the_only_
             await js.api("STREAM.DELETE.ONLY")
         await admin.run("finalize")
         assert sorted(await eventually(lambda: list_members(cluster, "n1"))) == ["n1", "n2", "n3"]
-        assert not [each for each in await list_problems(cluster, "n1") if each["kind"].startswith("Stream")]
+        kinds = {each["kind"] for each in await list_problems(cluster, "n1")}
+        assert not kinds & {"NodeMissing", "StreamQuorumLost", "StreamUnderReplicated"}
 
 
 async def test_dead_node_is_removed_without_a_spare_one(tmp_path):

@@ -126,6 +126,7 @@ class GroupReporter:
                 name_of(announcement.node_id): announcement.server_id for announcement in self._nodes.online_nodes()
             },
             groups=[] if self._health.defers_to_hub else groups,
+            removed=[each.name for each in self._nodes.peers().values() if each.node_id in self._machine.removed],
             is_lame_duck=health.is_lame_duck,
             storage_error=health.storage,
             disk=self._disk,

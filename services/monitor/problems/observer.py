@@ -51,14 +51,16 @@ class Observer:
         has_edges = any(router.departed_leafnodes or router.expected_leafnodes for router in routers)
         hubs = [each.ref for each in servers.values()] if has_edges else []
         pages, groups = await asyncio.gather(self._ask_each(hubs, "LEAFZ", {}, Leafz), self._compute_quorums(reports))
+        # A router remembers a server for minutes if it has missed that server's shutdown.
+        retired = {name for report in reports for name in report.removed} - servers.keys()
         return Observation(
             now_s=time.time(),
             local_name=self._local.name,
-            known=described,
+            known=[each for ref, each in zip(known, described, strict=True) if ref.name not in retired],
             servers=servers,
             # A server that was killed and restarted is still known under its old ID.
-            silent=[ref.name for ref in known if ref.name not in servers],
-            late=sorted(self._late),
+            silent=[ref.name for ref in known if ref.name not in servers and ref.name not in retired],
+            late=sorted(self._late - retired),
             jetstream=reports,
             groups=groups,
             leafnodes=[leaf for page in pages for leaf in page.leafs or ()],

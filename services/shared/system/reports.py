@@ -471,6 +471,8 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     reachable: dict[str, str]
     """Server IDs of the JetStream nodes with recent heartbeats, including this one."""
     groups: list[Group]
+    removed: list[str] = []
+    """The nodes that were taken out of the meta group, as far as this node has heard of them."""
     is_lame_duck: bool = False
     storage_error: str = ""
     disk: Disk = Disk()

@@ -163,9 +163,11 @@ def assert_three_nodes(release, streams):
     assert "format" in release.natsfleet("admin", "finalize")
     for name in release.pods:
         release.until_started(name)
-    eventually_blocking(
-        lambda: not [each for each in list_problems(release) if each["kind"].startswith(("Node", "Stream", "Route"))]
-    )
+
+    def list_left():
+        return [each for each in list_problems(release) if each["kind"].startswith(("Node", "Stream", "Route"))]
+
+    eventually_blocking(lambda: not list_left(), error=lambda: AssertionError(list_left()))
 
 
 @pytest.mark.parametrize("kills", [False, True], ids=["whole", "killed"])
