@@ -47,6 +47,7 @@ def test_cluster_with_tls_is_scraped_backed_up_and_restored(release, tmp_path):
     release.natsfleet("restore", "s3://backups/nats", "--local", "--passphrase-file", "/var/run/backup/passphrase")
     assert message_count("ORDERS", trust, **client) == 1
 
+    assert "nats-0" in release.natsfleet("status")
     assert "Console: to log in from this host, open http://localhost:8222/ui#link=" in release.pods["nats-0"].logs()
     alerts = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())
     assert release.objects["PrometheusRule", "nats"]["spec"] == alerts

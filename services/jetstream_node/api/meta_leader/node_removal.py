@@ -121,7 +121,7 @@ class NodeRemover:
         nodes, members = self._nodes, leaving & self._machine.nodes.keys()
         down = {node_id for node_id in members if not nodes.is_online(node_id)}
         if recent := [node_id for node_id in down if not nodes.is_absent(node_id)]:
-            return RemovalStatus(text=f"waiting to see whether {self._join(recent)} is only restarting")
+            return RemovalStatus(text=f"waiting to see whether a restart brings back {self._join(recent)}")
         if members:
             await self._check(removal, members, down=down)
         if nodes.local.node_id in members:
