@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -100,6 +101,15 @@ def test_dockerfile_sources_are_in_build_context() -> None:
         assert any(source == entry or source.startswith(f"{entry}/") for entry in build_context), (
             f".dockerignore hides {source}"
         )
+
+
+def test_git_ignores_the_keys_that_the_production_guide_puts_into_the_checkout(tmp_path: Path) -> None:
+    names = sorted(set(re.findall(r"[\w/-]+\.pem", (ROOT / "docs/howto/production.md").read_text())))
+    keys = [name for name in names if "key" in name]
+    (tmp_path / ".gitignore").write_bytes((ROOT / ".gitignore").read_bytes())
+    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
+    ignored = subprocess.run(["git", "check-ignore", *keys], cwd=tmp_path, capture_output=True, text=True).stdout
+    assert "nats-key.pem" in keys and ignored.split() == keys
 
 
 def test_compose_and_systemd_files_exist() -> None:
