@@ -17,14 +17,16 @@ WITHIN_MS: Final = 800
 """After this time, the monitor answers with what it knows."""
 
 
-def fetch_problems(monitor_url: str) -> ProblemList | str:
+def fetch_problems(monitor_url: str, *, token: str) -> ProblemList | str:
     """Return the problems, or why they are unknown."""
     # The node itself has named the port that it holds, and its certificate is not made for a loopback address.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
     try:
-        with opener.open(f"{monitor_url}/problems?within_ms={WITHIN_MS}", timeout=TIMEOUT_S) as response:
+        request = urllib.request.Request(f"{monitor_url}/problems?within_ms={WITHIN_MS}")
+        request.add_unredirected_header("Authorization", f"Bearer {token}")
+        with opener.open(request, timeout=TIMEOUT_S) as response:
             return decode_json(response.read(), ProblemList)
     except (OSError, HTTPException, ValueError) as error:
         return f"{monitor_url}/problems: {getattr(error, 'reason', error)}"

@@ -14,7 +14,14 @@ from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
 from services.shared.process.command_line import add_json_option, command_parser, print_json
-from services.shared.process.local_nodes import DATA_DIR_VARIABLE, is_linked, list_run_dirs, list_temp_run_dirs
+from services.shared.process.local_nodes import (
+    DATA_DIR_VARIABLE,
+    find_monitor_token,
+    is_linked,
+    list_run_dirs,
+    list_temp_run_dirs,
+    read_keys,
+)
 from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, is_running, read_records
 from services.supervisor.node.plan import UP_DATA_DIR
 
@@ -116,7 +123,8 @@ def _add_problems(statuses: list[Status]) -> list[Status]:
     def add(status: Status) -> Status:
         if not status.monitor_url:
             return status
-        found, summary = fetch_problems(status.monitor_url), status.summary.copy()
+        token = find_monitor_token(read_keys(status.summary["run_dir"]), status.monitor_url)
+        found, summary = fetch_problems(status.monitor_url, token=token), status.summary.copy()
         summary["problems"] = None if isinstance(found, str) else to_builtins(found.problems)
         return replace(status, lines=(*status.lines, *format_problems(found)), summary=summary)
 

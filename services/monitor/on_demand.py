@@ -67,7 +67,7 @@ class OnDemand:
         from services.monitor.console.access.visitors import Visitors
 
         sessions = Sessions(lambda: self._options, LinkDialer(self._plan, self._log), self._servers)
-        return Gate(self._plan.options.fleet.console, Visitors(self._plan), sessions, self._link, self._log)
+        return Gate(self._plan, Visitors(self._plan), sessions, self._link, self._log)
 
     @cached_property
     def _watcher(self) -> ProblemWatcher:

@@ -22,6 +22,7 @@ from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.state import Node
 from services.supervisor.reload.coordinator import ReloadCoordinator
+from services.supervisor.status_files import format_monitor_url
 
 COMPARISON_TIMEOUT_S: Final = 60
 _REQUEST_BYTES_MAX: Final = 128
@@ -49,6 +50,8 @@ class MaintenanceSocket:
             server_name=identity.server_name,
             pid=node.pid,
             port=client_listener.port if client_listener else 0,
+            monitor_url=format_monitor_url(reloads.options, node),
+            monitor_token=identity.monitor_token,
         )
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)

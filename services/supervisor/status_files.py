@@ -42,13 +42,14 @@ def encode_ports_file(entries: Mapping[str, Sequence[str]]) -> str:
     return json.dumps({name: list(addresses) for name, addresses in entries.items()}, separators=(",", ":"))
 
 
-def _monitor_url(options: Options, ports: Mapping[str, int]) -> str:
-    if MONITORING_LISTENER not in ports:
+def format_monitor_url(options: Options, node: Node) -> str:
+    """Return where a program on this host reaches the monitoring port, or nothing if this supervisor has none."""
+    if MONITORING_LISTENER not in node.listeners:
         return ""
     host = options.http_host or options.host
     host = "127.0.0.1" if host in ("", "0.0.0.0", "::") else f"[{host}]" if ":" in host else host
     scheme, path = "https" if options.https_port else "http", normpath(f"/{options.http_base_path.lstrip('/')}")
-    return f"{scheme}://{host}:{ports[MONITORING_LISTENER]}{quote(path.rstrip('/'))}"
+    return f"{scheme}://{host}:{node.listeners[MONITORING_LISTENER].port}{quote(path.rstrip('/'))}"
 
 
 class StatusFiles:
@@ -76,7 +77,7 @@ class StatusFiles:
                 since=since,
                 roles=roles,
                 name=options.server_name,
-                monitor_url=_monitor_url(options, ports),
+                monitor_url=format_monitor_url(options, self._node),
             )
         )
 

@@ -25,11 +25,11 @@ class Response(NamedTuple):
     text: str
 
 
-def probe(url: str, *, ca: str | None = None, is_own_port: bool = False) -> Response:
+def probe(url: str, *, ca: str | None = None, is_own_port: bool = False, token: str = "") -> Response:
     """Send a GET request, ignoring the proxy variables that Docker copies into containers.
 
     HTTPS trusts the file `ca` as well as the system's roots. `is_own_port` says that a local node has named the URL in its
-    readiness record: its certificate is not made for a loopback address, and the request carries no secret.
+    readiness record: it holds that port, and its certificate is not made for a loopback address. `token` is that node's.
     """
     try:
         handlers: list[urllib.request.BaseHandler] = [urllib.request.ProxyHandler({})]
@@ -38,8 +38,11 @@ def probe(url: str, *, ca: str | None = None, is_own_port: bool = False) -> Resp
             if is_own_port:
                 context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             handlers.append(urllib.request.HTTPSHandler(context=context))
+        request = urllib.request.Request(url)
+        if token:
+            request.add_unredirected_header("Authorization", f"Bearer {token}")
         try:
-            response = urllib.request.build_opener(*handlers).open(url, timeout=TIMEOUT_S)
+            response = urllib.request.build_opener(*handlers).open(request, timeout=TIMEOUT_S)
         except urllib.error.HTTPError as error:
             response = error
         with response:
@@ -77,6 +80,39 @@ def _find_container_url() -> str:
     return next((each.monitor_url for path in run_dirs for each in read_records(path).values() if each.monitor_url), "")
 
 
+def _read_own_page(path: str) -> Response:
+    """Request a page from the monitoring port of the local node, with that node's token."""
+    from services.shared.client.errors import CommandError
+    from services.shared.client.local import select_local_node
+    from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
+
+    try:
+        node = select_local_node(os.environ.get(NODE_VARIABLE) or ONLY_NODE)
+    except CommandError as error:
+        return Response(0, str(error))
+    if (key := next((each for each in node.supervisors if each.monitor_url), None)) is None:
+        return Response(0, f"{node.router.server_name} names no monitoring port; it has none, or runs release 1.1.0")
+    return probe(f"{key.monitor_url}/{path.lstrip('/')}", is_own_port=True, token=key.monitor_token)
+
+
+def _read_url(given: str | None, *, ca: str | None) -> Response:
+    """Request a page, or the `/healthz` of a monitoring URL. If a local node asks for a login, give it its token."""
+    own_url = "" if given is not None else _find_container_url()
+    url = given if given is not None else f"{own_url or DEFAULT_URL}/healthz"
+    url = url if "://" in url else f"http://{url}"
+    response = probe(url, ca=ca, is_own_port=bool(own_url) and not ca)
+    if response.status == 401:
+        from services.shared.process.local_nodes import find_local_nodes, find_monitor_token
+
+        keys = (key for node in find_local_nodes(os.environ) for key in node.supervisors)
+        if token := find_monitor_token(keys, url):
+            response = probe(url, ca=ca, token=token)
+    # The index page may be below an http_base_path, so only its content tells it from the other pages.
+    if response.status == 200 and response.text.lstrip().startswith("<"):
+        return probe(_health_url(url), ca=ca)
+    return response
+
+
 def main(arguments: list[str]) -> int:
     """Print the response and return 0 if its status is 200, for use as a container health check."""
     parser = command_parser(
@@ -90,17 +126,15 @@ def main(arguments: list[str]) -> int:
         nargs="?",
         help=f"the monitoring URL, or one of its pages (default: the container's node, or {DEFAULT_URL})",
     )
+    parser.add_argument(
+        "--page", metavar="PATH", help="print this page of the local node instead, such as /varz. It needs no login"
+    )
     parser.add_argument("--ca", metavar="FILE", help="CA certificate for HTTPS ($NATS_CA)")
     add_json_option(parser)
     options = parser.parse_args(arguments)
-    own_url = "" if options.url is not None else _find_container_url()
-    url = options.url if options.url is not None else f"{own_url or DEFAULT_URL}/healthz"
-    response = probe(
-        url if "://" in url else f"http://{url}", ca=options.ca, is_own_port=bool(own_url) and not options.ca
-    )
-    # The index page may be below an http_base_path, so only its content tells it from the other pages.
-    if response.status == 200 and response.text.lstrip().startswith("<"):
-        response = probe(_health_url(url), ca=options.ca)
+    if options.page is not None and (options.url is not None or options.ca):
+        parser.error("--page asks the node on this host, so it takes no URL and no --ca")
+    response = _read_url(options.url, ca=options.ca) if options.page is None else _read_own_page(options.page)
     is_healthy = response.status == 200
     if options.json:
         print_json({"status": response.status}, error="" if is_healthy else response.text or "no explanation")

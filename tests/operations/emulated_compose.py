@@ -54,6 +54,9 @@ class EmulatedCompose(ComposeProject):
         """Add an image that differs from `natsfleet` as `derived_build` describes."""
         self._engine.add_image(tag, Image(derived_build(self.folder / f"image-{tag.replace(':', '-')}", **changes)))
 
+    def remove_image(self, tag):
+        self._engine.remove_image(tag)
+
     def add_release(self, tag, build, source):
         """Add the image of an earlier release, from its installed build and its checkout."""
         self._engine.add_image(tag, Image(build, source=source))

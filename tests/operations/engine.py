@@ -79,6 +79,10 @@ class Engine(ExitStack):
     def add_image(self, tag, image):
         self._images[image.id], self._tags[_full_tag(tag)] = image, image.id
 
+    def remove_image(self, tag):
+        """Like the containerd image store when a tag is rebuilt, drop an image although containers may run it."""
+        del self._images[self._tags.pop(_full_tag(tag))]
+
     def _find_image(self, name):
         if not name.startswith(("natsfleet", "sha256:")) and _full_tag(name) not in self._tags:
             self.add_image(name, Image(installed_build(), target="server"))  # its programs are the host's

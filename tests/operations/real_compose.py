@@ -110,4 +110,3 @@ class RealCompose(ComposeProject):
             print(self.compose("--profile=*", "logs", "--tail=30"))
             self.compose("--profile=*", "kill")
             self.compose("--profile=*", "down", "--remove-orphans", *flags)
-        subprocess.run(["docker", "rm", "--volumes", f"{self.name}-rollback"], capture_output=True)

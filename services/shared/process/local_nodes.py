@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey, is_listening
 from services.shared.process.readiness import LINK, LINKED_PREFIX, SHARED_MEMORY_DIR, is_locked, is_run_dir
+from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.shared.wire.untrusted_json import decode_json
 
 DATA_DIR_VARIABLE: Final = "NATSFLEET_DATA_DIR"
@@ -44,21 +45,63 @@ def is_linked(path: str) -> bool:
 
 def list_run_dirs(environ: Mapping[str, str]) -> list[str]:
     """Return the run directory of every running node, and that of the container's node if it has one."""
-    parents = (environ.get("TMPDIR", "/tmp"), SHARED_MEMORY_DIR)
-    found = [path for parent in parents for path in list_temp_run_dirs(parent)]
-    paths = [os.path.join(path, LINK) if is_linked(path) else path for path in found]
+    parents = (os.path.abspath(environ.get("TMPDIR", "/tmp")), SHARED_MEMORY_DIR)
+    paths: dict[tuple[int, int], str] = {}
+    for root in ("", *_list_private_roots()):
+        for found in (path for parent in parents for path in list_temp_run_dirs(root + parent)):
+            with suppress(OSError):  # the node has just stopped
+                path = root + os.readlink(os.path.join(found, LINK)) if is_linked(found) else found
+                status = os.stat(path)
+                paths.setdefault((status.st_dev, status.st_ino), _shorten(path, root))
     if (data_dir := environ.get(DATA_DIR_VARIABLE)) and not paths and os.path.isdir(f"{data_dir}/run"):
-        paths.append(f"{data_dir}/run")
-    return list(dict.fromkeys(map(os.path.realpath, paths)))
+        return [os.path.realpath(f"{data_dir}/run")]
+    return list(paths.values())
+
+
+def _list_private_roots() -> list[str]:
+    """Return the root directories of the nodes that differ from this process only in their mount namespace.
+
+    systemd's `PrivateTmp` gives a unit such a namespace. Only its user and root can look into it. A container has its
+    own process IDs even on the host's network, and is left out.
+    """
+    roots: dict[str, str] = {}
+    for proc in glob.glob("/proc/[0-9]*"):
+        with suppress(OSError), open(f"{proc}/comm", "rb") as file:  # another user's process, or one that has exited
+            is_node = os.fsdecode(file.read()).strip() in (PRODUCT, SERVER_PROGRAM)
+            if is_node and _shares(proc, "net") and _shares(proc, "pid") and not _shares(proc, "mnt"):
+                roots.setdefault(os.readlink(f"{proc}/ns/mnt"), f"{proc}/root")
+    return list(roots.values())
+
+
+def _shares(proc: str, namespace: str) -> bool:
+    return os.readlink(f"{proc}/ns/{namespace}") == os.readlink(f"/proc/self/ns/{namespace}")
+
+
+def _shorten(path: str, root: str) -> str:
+    """Return the path without `root`, if this process sees the same directory there."""
+    plain = os.path.realpath(path.removeprefix(root))
+    return plain if os.path.exists(plain) and os.path.samefile(plain, path) else path
 
 
 def find_local_nodes(environ: Mapping[str, str]) -> list[LocalNode]:
     """Return the nodes whose maintenance socket this process can use. NODE_VARIABLE narrows them down."""
     wanted = environ.get(NODE_VARIABLE, "")
-    if wanted.isdecimal() and (node := _read_node(_list_open_keys(wanted))):
+    if wanted.isdecimal() and (node := _group_keys(_read_keys(_list_open_keys(wanted)))):
         return [node]
-    found = (_read_node(glob.glob(f"{glob.escape(path)}/*{KEY_SUFFIX}")) for path in list_run_dirs(environ))
+    found = (_group_keys(read_keys(path)) for path in list_run_dirs(environ))
     return [node for node in found if node is not None and wanted in ("", ONLY_NODE, node.router.server_name)]
+
+
+def read_keys(run_dir: str) -> list[MaintenanceKey]:
+    """Return the keys in a run directory whose maintenance sockets this process can use."""
+    return _read_keys(glob.glob(f"{glob.escape(run_dir)}/*{KEY_SUFFIX}"))
+
+
+def find_monitor_token(keys: Iterable[MaintenanceKey], url: str) -> str:
+    """Return the token for a URL on the monitoring port of one of these supervisors. No other URL gets one."""
+    return next(
+        (key.monitor_token for key in keys if key.monitor_url and f"{url}/".startswith(f"{key.monitor_url}/")), ""
+    )
 
 
 def _list_open_keys(pid: str) -> list[str]:
@@ -70,7 +113,7 @@ def _list_open_keys(pid: str) -> list[str]:
     return paths
 
 
-def _read_node(paths: Iterable[str]) -> LocalNode | None:
+def _read_keys(paths: Iterable[str]) -> list[MaintenanceKey]:
     keys = []
     for path in sorted(paths):
         with (
@@ -78,6 +121,9 @@ def _read_node(paths: Iterable[str]) -> LocalNode | None:
             open(path, "rb") as file,
         ):  # another user's node, or one that has just stopped
             keys.append(decode_json(file.read(), MaintenanceKey))
-    keys = list(filter(is_listening, keys))
+    return list(filter(is_listening, keys))
+
+
+def _group_keys(keys: list[MaintenanceKey]) -> LocalNode | None:
     router = next((key for key in keys if key.port), None)
     return None if router is None else LocalNode(router, tuple(keys))

@@ -27,6 +27,10 @@ class MaintenanceKey(Struct, frozen=True, kw_only=True):
     server_name: str
     pid: int
     port: int
+    monitor_url: str = ""
+    """Where a program on this host reaches the monitoring port, if this supervisor has one. Release 1.1.0 names none."""
+    monitor_token: str = ""
+    """The bearer token for `monitor_url`. Unlike `token`, it only allows reading."""
 
 
 class ReloadResponse(Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Generates a node's server ID and curve key at each start."""
+"""Generates a node's server ID, curve key and monitoring token at each start."""
 
 from __future__ import annotations
 
@@ -19,4 +19,5 @@ def make_identity(*, server_name: str) -> Identity:
         xkey=public_key(xkey_seed),
         seed=seed,
         xkey_seed=xkey_seed,
+        monitor_token=os.urandom(24).hex(),
     )

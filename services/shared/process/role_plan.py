@@ -42,6 +42,8 @@ class Identity(Struct, frozen=True, kw_only=True):
     xkey: str
     seed: str = ""
     xkey_seed: str = ""
+    monitor_token: str = ""
+    """Lets the node's tools read its monitoring port in spite of `require_login`."""
 
     def __repr__(self) -> str:
         return f"Identity(server_id={self.server_id!r}, server_name={self.server_name!r})"

@@ -57,7 +57,7 @@ def parse_verdict(response: Response) -> Verdict:
         verdict: Verdict = json.loads(response.text)
         return verdict
     missing = "the node has no /safe-to-stop endpoint; this release cannot be upgraded node by node"
-    error = missing if response.status == 404 else response.text[:200] or f"status {response.status}"
+    error = missing if response.status == 404 else response.text[:600] or f"status {response.status}"
     return Verdict(
         server="", safe=False, error=error, would_lose_quorum=[], would_pause=[], cluster_protocol=0, store_format=0
     )

@@ -1,4 +1,4 @@
-"""What a rollout asks of the running cluster: its health, whether a node may stop, and the moves of leaders."""
+"""What a rollout asks of the running cluster: the moves of leaders, and waits for a condition."""
 
 from __future__ import annotations
 
@@ -9,10 +9,8 @@ from typing import Final
 
 from services.shared.client.errors import CommandError
 from services.tools.command import progress
-from services.tools.probe import probe
-from services.tools.upgrade.checks import Verdict, parse_verdict
 from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.identity import fetch_varz
+from services.tools.upgrade.monitors import Monitors
 
 POLL_S: Final = 0.25
 PROGRESS_S: Final = 5.0
@@ -28,7 +26,8 @@ class Admin:
     Releases up to 1.0.0 have no maintenance socket, and their command may be unable to log in on the client port.
     """
 
-    def __init__(self, deployment: Deployment, nodes: Sequence[Node]) -> None:
+    def __init__(self, deployment: Deployment, monitors: Monitors, nodes: Sequence[Node]) -> None:
+        self._monitors = monitors
         self._deployment = deployment
         self._nodes = nodes
         self._errors: dict[Node, str] = {}
@@ -51,35 +50,17 @@ class Admin:
     def run(self, node: Node, action: str) -> str:
         """Perform an action on a node, and return the command's output."""
         beside = self.find_access(node)
-        return self._deployment.admin(beside, [action, "--", fetch_name(node)])
+        return self._deployment.admin(beside, [action, "--", self._monitors.fetch_name(node)])
 
     def _try(self, node: Node) -> str:
         try:
-            output = self._deployment.admin(node, ["check", "--", fetch_name(node)])
+            output = self._deployment.admin(node, ["check", "--", self._monitors.fetch_name(node)])
         except CommandError as error:
             return str(error)
         found = re.search(r"server ID is (\w+)", output)  # release 0.2.0 prints no ID
-        if found and found[1] != fetch_varz(node)["server_id"]:
+        if found and found[1] != self._monitors.fetch_varz(node)["server_id"]:
             raise CommandError(f"NATS_URL leads to another cluster than {node.monitor_url}")
         return ""
-
-
-def fetch_verdict(node: Node) -> Verdict:
-    """Return the node's answer to `/safe-to-stop`."""
-    return parse_verdict(probe(f"{node.monitor_url}/safe-to-stop"))
-
-
-def fetch_name(node: Node) -> str:
-    """Return the node's server name."""
-    if (verdict := fetch_verdict(node))["error"]:
-        raise CommandError(f"{node.handle}: {verdict['error']}")
-    return verdict["server"]
-
-
-def find_health_problem(node: Node) -> str:
-    """Return why the node is not healthy, or an empty string."""
-    response = probe(f"{node.monitor_url}/healthz")
-    return "" if response.status == 200 else response.text or f"status {response.status}"
 
 
 def wait(label: str, problem: Callable[[], str], timeout_s: float) -> None:

@@ -10,7 +10,7 @@ from typing import Final, cast
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.tools.command import progress
-from services.tools.upgrade import compose_files
+from services.tools.upgrade import compose_files, kept_definitions
 from services.tools.upgrade.compose_definition import (
     Container,
     Service,
@@ -20,17 +20,20 @@ from services.tools.upgrade.compose_definition import (
     get_mounts,
     get_ports,
 )
-from services.tools.upgrade.compose_project import ComposeProject, inspect_image
+from services.tools.upgrade.compose_project import ComposeProject, has_image, inspect_image
 from services.tools.upgrade.deployment import (
     LOCAL_NODE_VARIABLE,
+    Completed,
     DefinitionChanges,
     Deployment,
     Node,
     admin_command,
     names_config,
     run,
+    try_run,
 )
-from services.tools.upgrade.identity import fetch_varz, mismatch, parse_varz
+from services.tools.upgrade.identity import Varz, mismatch, parse_varz
+from services.tools.upgrade.journal import KeptDefinitions
 from services.tools.upgrade.risks import Risk
 
 NODE_LABEL: Final = "natsfleet.node"
@@ -83,6 +86,10 @@ class Compose(Deployment):
         """Return the running image."""
         return self._container(node.handle)["Image"]
 
+    def has_build(self, build: str) -> bool:
+        """The containerd image store can drop a running image when its tag is rebuilt."""
+        return has_image(build)
+
     def compare_definition(self, node: Node) -> DefinitionChanges:
         """Compare the node's containers with their services, as Compose does before it recreates one."""
         project, lines, risks = self._project, list[str](), list[Risk]()
@@ -105,21 +112,26 @@ class Compose(Deployment):
             risks = [Risk("COMPOSE_FILE", text), *risks]
         return DefinitionChanges(lines, risks)
 
-    def keep_definitions(self) -> bool:
+    def keep_definitions(self, *, outdated: KeptDefinitions | None) -> KeptDefinitions | None:
         """Keep the running definitions, unless they are those of the files."""
         services, running = self._project.services, self._read_running(self._project.containers())
         previous: dict[str, Service | None] = {name: old for name, old in running.items() if old != services.get(name)}
         previous |= {name: None for name, service in services.items() if _node_of(service) and name not in running}
-        self._project.keep(previous, image=self.current_build(self.nodes()[0]))
-        return bool(previous)
+        first = self._container(self.nodes()[0].handle)
+        if outdated is not None:
+            kept_definitions.remove(outdated, project=self._project.name, image=self._project.find_image(first))
+        return kept_definitions.keep(previous, first, image=self._project.find_image(first)) if previous else None
 
-    def use_previous_definitions(self, *, are_kept: bool) -> None:
+    def use_previous_definitions(self, kept: KeptDefinitions | None) -> None:
         """Aim at the kept definitions, and at the running ones of the services that the last change left alone."""
         project, running = self._project, self._read_running(self._project.containers())
-        kept = project.read_kept() if are_kept else {}
+        previous: kept_definitions.Definitions = {}
+        if kept is not None:
+            container = next(each for each in project.containers().values() if NODE_LABEL in get_labels(each))
+            previous = kept_definitions.read(kept, project=project.name, image=project.find_image(container))
         # Without kept definitions, a service that has no container was added to the files. A node itself cannot be.
-        added = [name for name, each in project.services.items() if _node_of(each) not in ("", name) and not are_kept]
-        project.aim_at(dict.fromkeys(added) | running | kept)
+        added = [name for name, each in project.services.items() if _node_of(each) not in ("", name) and kept is None]
+        project.aim_at(dict.fromkeys(added) | running | dict(previous))
         self._is_rollback = True
 
     def publish_definitions(self) -> None:
@@ -135,14 +147,26 @@ class Compose(Deployment):
             )
         progress(f"The compose files differ from the nodes' definitions, which {override} now holds. {advice}.")
 
-    def check_url(self, node: Node) -> None:
+    def check_url(self, node: Node, varz: Varz) -> None:
         """Compare the server behind the published port with the container's, which may be on another Docker host."""
-        own = parse_varz(self._execute(node, PRODUCT, "health", f"http://127.0.0.1:{MONITORING_PORT}/varz"))
-        if own.get("server_id") != (varz := fetch_varz(node))["server_id"]:
+        response = self.read_page(node, "/varz")
+        if response.status != 200:
+            raise CommandError(f"cannot read /varz in the container of {node.handle}: {response.text}")
+        if parse_varz(response.text).get("server_id") != varz["server_id"]:
             raise mismatch(node, varz)
 
+    def health(self, node: Node, argument: str) -> Completed:
+        """Run the command in the container."""
+        return try_run(*self._in_container(node, PRODUCT, "health", argument))
+
+    def local_url(self, node: Node) -> str:
+        """Return the URL within the container."""
+        return f"http://127.0.0.1:{MONITORING_PORT}"
+
     def version(self, node: Node, build: str) -> str:
-        """Query the version in a temporary container."""
+        """Query the version in a temporary container, or in the node's own if its image is gone."""
+        if not has_image(build) and self.current_build(node) == build:
+            return run(*self._in_container(node, PRODUCT, "version", "--json"))
         return run("docker", "run", "--rm", "--network=none", "--entrypoint", "natsfleet", build, "version", "--json")
 
     def check_config(self, node: Node, build: str, flag: str) -> str:
@@ -161,12 +185,14 @@ class Compose(Deployment):
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` in the container. An earlier release takes the system credentials from its environment."""
-        return self._execute(node, *admin_command(PRODUCT, arguments))
+        return run(*self._in_container(node, *admin_command(PRODUCT, arguments)))
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
         """Run `natsfleet secret` like the service that generates the secrets, because only that may write them."""
         if not (helpers := self._helpers(node)):
             raise CommandError(f"{node.handle} does not depend on a service that runs `natsfleet init`")
+        if not has_image(build):
+            raise CommandError(f"the image {build} no longer exists; first give the nodes another with --to")
         return self._project.run_once(helpers[0], image=build, entrypoint=[PRODUCT, "secret"], command=list(arguments))
 
     def host_path(self, node: Node, path: str) -> str:
@@ -204,6 +230,9 @@ class Compose(Deployment):
 
         When Compose 2.26 recreates such a service, it also recreates all that depend on it and are part of that command.
         """
+        if not has_image(build):
+            progress(f"The image {build} no longer exists, so `docker compose up` would replace the nodes that run it.")
+            return
         tag = str(self._project.services[node.handle]["image"])
         with suppress(CommandError):  # the tag may have been removed
             _keep_image(self.resolve(node, tag))
@@ -225,9 +254,8 @@ class Compose(Deployment):
             return ""
         return "its log ends with:\n" + self._project.compose("logs", "--no-color", f"--tail={LOG_LINES}", *exited)
 
-    def _execute(self, node: Node, *command: str) -> str:
-        container = self._container(node.handle)["Id"]
-        return run("docker", "exec", f"--env={LOCAL_NODE_VARIABLE}=*", container, *command)
+    def _in_container(self, node: Node, *command: str) -> list[str]:
+        return ["docker", "exec", f"--env={LOCAL_NODE_VARIABLE}=*", self._container(node.handle)["Id"], *command]
 
     def _read_running(self, containers: Mapping[str, Container], node: Node | None = None) -> dict[str, Service]:
         """Return the definitions of one node's containers, or of all nodes and the services that prepare them."""
@@ -272,4 +300,5 @@ def _node_of(service: Service) -> str:
 
 def _keep_image(image: str) -> None:
     """Give an image a tag of its own, so that it is not pruned."""
-    run("docker", "tag", image, f"natsfleet-rollback:{image.rpartition(':')[2][:12]}")
+    if has_image(image):
+        run("docker", "tag", image, f"natsfleet-rollback:{image.rpartition(':')[2][:12]}")

@@ -92,6 +92,15 @@ class _HostConfig(TypedDict, total=False):
     ExtraHosts: list[str] | None
 
 
+class _MountPoint(TypedDict, total=False):
+    """`Name` is set for a volume, and `Source` is the path on the host."""
+
+    Name: str
+    Source: str
+    Destination: str
+    RW: bool
+
+
 class _State(TypedDict):
     Status: str
 
@@ -104,6 +113,7 @@ class Container(TypedDict):
     Config: ContainerConfig
     HostConfig: _HostConfig
     State: _State
+    Mounts: list[_MountPoint]
 
 
 class Surroundings(NamedTuple):

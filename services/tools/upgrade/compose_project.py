@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from functools import cache
 from itertools import islice, permutations
-from typing import Final, TypedDict, cast
+from typing import Final, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.tools.upgrade import compose_files
@@ -22,10 +22,9 @@ from services.tools.upgrade.compose_definition import (
     get_mounts,
     read_definition,
 )
-from services.tools.upgrade.deployment import run
+from services.tools.upgrade.deployment import run, try_run
 
 _LABEL: Final = "com.docker.compose."
-_KEPT_VARIABLE: Final = "NATSFLEET_PREVIOUS_DEFINITIONS"
 _ORDERS_MAX: Final = 32
 """Each order of a service's mounts that is tried costs a run of Compose."""
 _NEEDS_NETWORK: Final = ("depends_on", "dns", "extra_hosts", "hostname", "links", "networks", "ports")
@@ -45,6 +44,14 @@ class _Config(TypedDict, total=False):
     services: dict[str, Service]
     volumes: dict[str, _Volume]
     networks: object
+
+
+def has_image(image: str) -> bool:
+    """Return whether the engine has an image. Raise CommandError if it cannot tell."""
+    result = try_run("docker", "image", "inspect", "--format={{.Id}}", "--", image)
+    if result.returncode and not re.search("(?i)no such image|image not known", result.stderr):
+        raise CommandError(f"cannot inspect the image {image}: {result.stderr.strip()}")
+    return not result.returncode
 
 
 @cache
@@ -99,7 +106,7 @@ class ComposeProject:
         if name in self.services and self.was_created_from(containers, name, self.services[name]):
             return self.services[name]
         around = Surroundings(
-            image=inspect_image(containers[name]["Image"]),
+            image=inspect_image(self.find_image(containers[name])),
             volume_keys={volume.get("name", key): key for key, volume in self._config.get("volumes", {}).items()},
             services={container["Id"]: service for service, container in containers.items()},
         )
@@ -161,28 +168,11 @@ class ComposeProject:
         config: _Config = json.loads(self.compose("config", "--format=json", config=_Config(services={"probe": probe})))
         return {name: value for name, value in get_environment(config["services"]["probe"]).items() if value}
 
-    def keep(self, definitions: Mapping[str, Service | None], *, image: str) -> None:
-        """Keep definitions in the environment of a container that never starts, where their secrets were before."""
-        with suppress(CommandError):  # there may be none
-            run("docker", "rm", "--volumes", self._keeper)
-        if definitions:
-            environment = os.environ | {_KEPT_VARIABLE: json.dumps(definitions)}
-            flags = (f"--name={self._keeper}", "--network=none", f"--env={_KEPT_VARIABLE}", "--entrypoint=true")
-            run("docker", "create", *flags, image, environment=environment)
-
-    def read_kept(self) -> dict[str, Service | None]:
-        """Return the definitions that `keep` was given."""
-        try:
-            [container] = cast("list[Container]", json.loads(run("docker", "container", "inspect", self._keeper)))
-        except CommandError:
-            raise CommandError(
-                f"the container {self._keeper}, which kept the previous definitions, has been removed; restore the "
-                "compose files yourself, and name the previous image with --to"
-            ) from None
-        variables = dict(entry.partition("=")[::2] for entry in container["Config"]["Env"] or ())
-        kept: dict[str, Service | None] = json.loads(variables[_KEPT_VARIABLE])
-        return kept
-
-    @property
-    def _keeper(self) -> str:
-        return f"{self.name}-rollback"
+    def find_image(self, container: Container) -> str:
+        """Return a container's image or, if that is gone, the one that its tag names now."""
+        tag = container["Config"].get("Image", "")
+        if has_image(container["Image"]):
+            return container["Image"]
+        if has_image(tag):
+            return tag
+        raise CommandError(f"the image of container {container['Id'][:12]} no longer exists; build {tag} again")

@@ -7,15 +7,21 @@ import subprocess
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
+from urllib.parse import urlsplit
 
 from services.shared.client.errors import CommandError
+from services.tools.probe import Response
+from services.tools.upgrade.identity import Varz
+from services.tools.upgrade.journal import KeptDefinitions
 from services.tools.upgrade.risks import Risk
 
 COMMAND_TIMEOUT_S: Final = 600.0
 CHECK_TIMEOUT_S: Final = 20
 LOCAL_NODE_VARIABLE: Final = "NATSFLEET_LOCAL_NODE"
 """Makes `natsfleet admin` use a node's maintenance socket. Earlier releases ignore it, and use the client port."""
+
+Completed: TypeAlias = subprocess.CompletedProcess[str]
 
 
 class Node(NamedTuple):
@@ -54,8 +60,36 @@ class Deployment(ABC):
         """Return the node's running build, and check that the node can be replaced."""
 
     @abstractmethod
-    def check_url(self, node: Node) -> None:
-        """Check that the monitoring URL of a running node is its own. Call `current_build` first."""
+    def check_url(self, node: Node, varz: Varz) -> None:
+        """Check that `varz`, which came from a running node's monitoring URL, is its own. Call `current_build` first."""
+
+    @abstractmethod
+    def health(self, node: Node, argument: str) -> Completed:
+        """Run `natsfleet health` beside the node, as its user."""
+
+    def local_url(self, node: Node) -> str:
+        """Return the likely monitoring URL on the node's own host."""
+        url = urlsplit(node.monitor_url)
+        return url._replace(netloc=f"127.0.0.1:{url.port}" if url.port else "127.0.0.1").geturl()
+
+    def read_page(self, node: Node, path: str, *, url: str = "") -> Response:
+        """Read a JSON page of the node's monitoring port beside the node, where that needs no login.
+
+        Up to release 1.1.0, the command cannot find the page itself. It gets `url`, and the node takes it for a local program.
+        """
+        try:
+            result = self.health(node, f"--page={path}")
+            if "unrecognized arguments: --page" in result.stderr:
+                result = self.health(node, url or self.local_url(node) + path)
+        except CommandError as error:
+            return Response(0, str(error))
+        if result.stdout.startswith("{"):
+            return Response(503 if result.returncode else 200, result.stdout)
+        return Response(0, (result.stdout + result.stderr).strip()[-300:] or f"exit code {result.returncode}")
+
+    def has_build(self, build: str) -> bool:
+        """Return False if the build is known to be gone, although nodes may still run it."""
+        return True
 
     @abstractmethod
     def version(self, node: Node, build: str) -> str:
@@ -89,12 +123,12 @@ class Deployment(ABC):
         """Compare the node's running definition with the one that `start` would use."""
         return DefinitionChanges()
 
-    def keep_definitions(self) -> bool:
-        """Keep the running definitions for a rollback. Return whether there was any need."""
-        return False
+    def keep_definitions(self, *, outdated: KeptDefinitions | None) -> KeptDefinitions | None:
+        """Keep the running definitions for a rollback, if there is any need, in place of the `outdated` ones."""
+        return None
 
-    def use_previous_definitions(self, *, are_kept: bool) -> None:
-        """Aim at the definitions before the last change, which are the running ones unless they `are_kept`."""
+    def use_previous_definitions(self, kept: KeptDefinitions | None) -> None:
+        """Aim at the definitions before the last change, which are the running ones unless any are `kept`."""
         return
 
     def publish_definitions(self) -> None:
@@ -137,8 +171,20 @@ def run(
     *command: str, environment: Mapping[str, str] | None = None, stdin: str = "", directory: str | None = None
 ) -> str:
     """Run a command and return its stdout. On failure, raise CommandError with the end of its stderr."""
+    result = try_run(*command, environment=environment, stdin=stdin, directory=directory)
+    if result.returncode:
+        raise CommandError(
+            f"`{shlex.join(command)}` failed with code {result.returncode}: {result.stderr.strip()[-1000:]}"
+        )
+    return result.stdout.strip()
+
+
+def try_run(
+    *command: str, environment: Mapping[str, str] | None = None, stdin: str = "", directory: str | None = None
+) -> Completed:
+    """Run a command. Raise CommandError only if it does not start or does not end."""
     try:
-        result = subprocess.run(
+        return subprocess.run(
             command,
             env=environment,
             cwd=directory,
@@ -150,8 +196,3 @@ def run(
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise CommandError(f"cannot run `{shlex.join(command)}`: {error}") from None
-    if result.returncode:
-        raise CommandError(
-            f"`{shlex.join(command)}` failed with code {result.returncode}: {result.stderr.strip()[-1000:]}"
-        )
-    return result.stdout.strip()

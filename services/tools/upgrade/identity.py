@@ -7,12 +7,13 @@ import json
 import re
 import sys
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict
 
 from services.shared.client.errors import CommandError
-from services.tools.probe import probe
-from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.risks import StorageUse
+
+if TYPE_CHECKING:
+    from services.tools.upgrade.deployment import Node
 
 _LISTENING: Final = "0A"
 _WORD_DIGITS: Final = 8
@@ -41,14 +42,6 @@ class Listener(NamedTuple):
     port: int
 
 
-def fetch_varz(node: Node) -> Varz:
-    """Return the identity of the server behind the node's monitoring URL."""
-    response = probe(f"{node.monitor_url}/varz")
-    if not (varz := parse_varz(response.text)).get("server_id"):
-        raise CommandError(f"{node.monitor_url} is not the monitoring URL of a server: {response.text[:200]}")
-    return varz
-
-
 def parse_varz(text: str) -> Varz:
     """Return nothing for a text that is no JSON object."""
     try:
@@ -72,13 +65,12 @@ def parse_listeners(tables: str, descriptors: Iterable[str]) -> list[Listener]:
     return listeners
 
 
-def check_owner(node: Node, listeners: Iterable[Listener], fetch_on_host: Callable[[str], str]) -> None:
-    """Raise CommandError unless the server behind the URL is the one that has these sockets.
+def check_owner(node: Node, varz: Varz, listeners: Iterable[Listener], fetch_on_host: Callable[[str], str]) -> None:
+    """Raise CommandError unless the server that has sent `varz` is the one that has these sockets.
 
     The URL may lead through a proxy, and nodes on other hosts use the same port. So the process's own monitoring port
     is asked for its server ID, unless that is HTTPS, whose certificate is not valid for a local address.
     """
-    varz = fetch_varz(node)
     port = varz.get("http_port") or varz.get("https_port")
     if (own := next((each for each in listeners if each.port == port), None)) is None:
         raise mismatch(node, varz)

@@ -10,7 +10,7 @@ from services.shared.client.errors import CommandError
 from services.shared.files.atomic_write import write_atomically
 
 _ADDED_LATER: Final = (
-    *("targets", "restarts", "files", "has_definitions", "is_final"),
+    *("targets", "restarts", "files", "definitions", "is_final"),
     *("secret", "secret_step", "secret_directories"),
 )
 """The fields that the state file of release 1.0.0 lacks."""
@@ -45,6 +45,13 @@ class KeptFile(TypedDict):
     is_new: bool
 
 
+class KeptDefinitions(TypedDict):
+    """Where the compose definitions before the last change are. Release 1.1.0 has used a container, and no `volume`."""
+
+    volume: str
+    digest: str
+
+
 class Journal:
     """Upgrade progress, keyed by node handle."""
 
@@ -63,8 +70,7 @@ class Journal:
         self.restarts: list[str] = []
         """The nodes that have yet to restart, although nothing about them may differ."""
         self.files: list[KeptFile] = []
-        self.has_definitions = False
-        """Whether the deployment keeps definitions to roll back to."""
+        self.definitions: KeptDefinitions | None = None
         self.is_final = False
         """Whether a node's store rules out a rollback."""
         self.secret = self.secret_step = ""
@@ -77,6 +83,8 @@ class Journal:
                 self.is_finished, self.launches = saved["is_finished"], saved["launches"]
                 for name in ("resolved", *_ADDED_LATER):
                     setattr(self, name, saved.get(name, getattr(self, name)))
+                if saved.get("has_definitions") and self.definitions is None:
+                    self.definitions = KeptDefinitions(volume="", digest="")
             except (ValueError, KeyError, TypeError) as error:
                 raise CommandError(f"{path} is not the state file of a rolling upgrade: {error}") from None
 
@@ -89,5 +97,7 @@ class Journal:
             "is_finished": self.is_finished,
             "resolved": {} if self.is_finished else self.resolved,
             "launches": {} if self.is_finished else launches,
+            # Without this, the command of release 1.1.0 would roll back the images alone, and report success.
+            "has_definitions": self.definitions is not None,
         } | {name: getattr(self, name) for name in _ADDED_LATER}
         write_atomically(str(self._path), json.dumps(saved, indent=2).encode())

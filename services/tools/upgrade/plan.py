@@ -8,9 +8,8 @@ from typing import Literal, NamedTuple, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_compatible
-from services.tools.upgrade.cluster import fetch_verdict
 from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.identity import fetch_varz
+from services.tools.upgrade.monitors import Monitors
 from services.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_storage_limits, compare_summaries
 
 
@@ -55,8 +54,11 @@ class Step(NamedTuple):
 class Planner:
     """Plans the steps of one rollout."""
 
-    def __init__(self, deployment: Deployment, nodes: Sequence[Node], tolerances: Tolerances) -> None:
+    def __init__(
+        self, deployment: Deployment, monitors: Monitors, nodes: Sequence[Node], tolerances: Tolerances
+    ) -> None:
         self._deployment = deployment
+        self._monitors = monitors
         self._nodes = nodes
         self._tolerances = tolerances
         self._builds: dict[str, BuildInfo] = {}
@@ -70,8 +72,9 @@ class Planner:
 
     def check_build(self, node: Node, build: str) -> None:
         """Raise BuildError unless the build can join the running nodes."""
+        self.check_build_exists(build)
         for other in self._nodes:
-            if reason := check_build_compatible(self._describe(node, build), fetch_verdict(other)):
+            if reason := check_build_compatible(self._describe(node, build), self._monitors.fetch_verdict(other)):
                 raise BuildError(f"refusing {build}: {reason}")
 
     def compare(self, node: Node, current: str | None, build: str, *, must_restart: bool) -> Step:
@@ -83,14 +86,24 @@ class Planner:
                 0, f"{current or 'interrupted'} -> {build} (version {self._describe(node, build)['version']})"
             )
         reasons += ["restart"] * (must_restart and not reasons)
-        return Step(node, build, is_restart=bool(reasons), reasons=reasons, risks=list(definition.risks), files=[])
+        risks = list(definition.risks)
+        if current is not None and current != build and not self._deployment.has_build(current):
+            risks.append(Risk("rollback", f"the running build {current} no longer exists, so there is no rollback"))
+        return Step(node, build, is_restart=bool(reasons), reasons=reasons, risks=risks, files=[])
+
+    def check_build_exists(self, build: str) -> None:
+        """Raise BuildError if no node can be started with this build, although some may still run it."""
+        if not self._deployment.has_build(build):
+            raise BuildError(
+                f"the build {build} no longer exists, so no node can start with it; name another with --to"
+            )
 
     def add_settings(self, step: Step, current: str | None) -> Step:
         """Complete a step with the changes of the node's configuration. Raise BuildError if the node rejects it."""
         node = step.node
         changes = None if current is None else self.fetch_changes(node, current)
         if changes is None:
-            varz = fetch_varz(node) if current else {}
+            varz = self._monitors.fetch_varz(node) if current else {}
             running = Summary(requires_tls=True) if varz.get("tls_required") else Summary()
             wanted = self._check_config(step) if step.is_restart else running
             if step.is_restart and not self._describe(node, step.build).get("has_config_summary"):
@@ -111,9 +124,11 @@ class Planner:
             reasons += [changes["result"]] * (changes["action"] != "none")
             wanted = changes["wanted"]
         is_restart = step.is_restart or changes["action"] == "restart"
+        if is_restart:
+            self.check_build_exists(step.build)
         risks += compare_summaries(running, wanted or running, needs_restart=is_restart)
         risks += compare_storage_limits(
-            running, wanted or running, fetch_varz(node).get("jetstream", {}).get("stats", {})
+            running, wanted or running, self._monitors.fetch_varz(node).get("jetstream", {}).get("stats", {})
         )
         is_final = changes_store_key(running, wanted or running)
         return Step(node, step.build, is_restart, reasons, risks, changes["files"], is_final)

@@ -15,17 +15,18 @@ from typing import Final
 
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.probe import probe
 from services.tools.upgrade.deployment import (
     COMMAND_TIMEOUT_S,
     LOCAL_NODE_VARIABLE,
+    Completed,
     Deployment,
     Node,
     admin_command,
     names_config,
     run,
+    try_run,
 )
-from services.tools.upgrade.identity import check_owner, parse_listeners
+from services.tools.upgrade.identity import Varz, check_owner, parse_listeners
 from services.tools.upgrade.journal import Keeper, Launch
 
 POLL_S: Final = 0.02
@@ -65,14 +66,25 @@ class Processes(Deployment):
         )
         return self._launches[node.handle]["build"]
 
-    def check_url(self, node: Node) -> None:
+    def check_url(self, node: Node, varz: Varz) -> None:
         """Compare the server behind the URL with the process in the pid file."""
         proc, descriptors = Path(f"/proc/{_read_pid(node)}"), []
         for link in (proc / "fd").iterdir():
             with suppress(FileNotFoundError):
                 descriptors.append(os.readlink(link))
         tables = "".join(path.read_text() for path in (proc / "net").glob("tcp*"))
-        check_owner(node, parse_listeners(tables, descriptors), lambda url: probe(url).text)
+        listeners = parse_listeners(tables, descriptors)
+        check_owner(node, varz, listeners, lambda url: self.read_page(node, "/varz", url=url).text)
+
+    def health(self, node: Node, argument: str) -> Completed:
+        """Run the command of the build that the process runs."""
+        if (pid := _read_pid(node)) is None:
+            raise CommandError(f"{node.handle} does not name a running server")
+        try:
+            build = _read_launch(Path(f"/proc/{pid}"), fallback_log="")["build"]
+        except OSError as error:
+            raise CommandError(f"cannot read process {pid}: {error}") from None
+        return try_run(build, "health", argument, environment=os.environ | {LOCAL_NODE_VARIABLE: str(pid)})
 
     def version(self, node: Node, build: str) -> str:
         """Query the executable's version."""

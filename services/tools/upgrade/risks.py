@@ -52,7 +52,7 @@ def compare_summaries(running: Summary, wanted: Summary, *, needs_restart: bool)
             ("store_dir", "so the node would lose sight of its streams"),
             ("domain", "so the node would leave its JetStream cluster"),
             ("cluster_name", "so the node would leave its cluster"),
-            ("monitoring", "so this command could not see the node again"),
+            ("monitoring", "so its scrapers would lose the node"),
         )
         if differs(field)
     ]

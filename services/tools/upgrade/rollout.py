@@ -10,10 +10,11 @@ from services.shared.client.errors import CommandError
 from services.tools.command import progress
 from services.tools.probe import probe
 from services.tools.upgrade.checks import Tolerances, check_can_stop
-from services.tools.upgrade.cluster import Admin, NoAccessError, fetch_verdict, find_health_problem, wait
+from services.tools.upgrade.cluster import Admin, NoAccessError, wait
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 from services.tools.upgrade.kept_files import KeptFiles
+from services.tools.upgrade.monitors import Monitors
 from services.tools.upgrade.plan import BuildError, Planner, Step
 
 PREFLIGHT_S: Final = 5.0
@@ -52,8 +53,9 @@ class Rollout:
         self._journal = journal
         self._tolerances = tolerances
         self._timeout_s = timeout_s
-        self.planner = Planner(deployment, nodes, tolerances)
-        self._admin = Admin(deployment, nodes)
+        self.monitors = Monitors(deployment)
+        self.planner = Planner(deployment, self.monitors, nodes, tolerances)
+        self._admin = Admin(deployment, self.monitors, nodes)
         self._files = KeptFiles(deployment, nodes, journal)
 
     def change(self, build: str | None, *, restarts: bool, dry_run: bool) -> Outcome:
@@ -98,7 +100,7 @@ class Rollout:
         self._files.keep({step.node: step.files for step in steps}, is_new_change=is_new)
         if is_new:
             journal.previous = {node.handle: build for node, build in current.items()}
-            journal.has_definitions = self._deployment.keep_definitions()
+            journal.definitions = self._deployment.keep_definitions(outdated=journal.definitions)
             journal.is_final, journal.secret, journal.secret_step = False, "", ""
         journal.save()
 
@@ -106,7 +108,7 @@ class Rollout:
         """Take a failed change off all nodes, and off the name that they share. Return how that ended."""
         try:
             if self._journal.is_finished:
-                self._deployment.use_previous_definitions(are_kept=False)
+                self._deployment.use_previous_definitions(None)
                 self._deployment.publish_definitions()
                 for node in self.nodes:
                     self._deployment.set_shared_build(node, self._deployment.current_build(node))
@@ -135,8 +137,10 @@ class Rollout:
         current = self.preflight(needs_health=False)
         targets = {node: journal.previous[node.handle] for node in self.nodes}
         for node in self.nodes:
-            self.planner.check_build(node, targets[node])
-        self._deployment.use_previous_definitions(are_kept=journal.has_definitions)
+            # A reload can be undone on a node whose image is gone.
+            if current.get(node) != targets[node] or self._deployment.has_build(targets[node]):
+                self.planner.check_build(node, targets[node])
+        self._deployment.use_previous_definitions(journal.definitions)
         if dry_run and journal.files:
             self._files.restore(dry_run=True)
             progress("Dry run: the nodes can be checked only once those files are restored.")
@@ -158,9 +162,10 @@ class Rollout:
         """Check health and return each node's build, skipping a node whose replacement was interrupted."""
         nodes, current = [node for node in self.nodes if node.handle != self._journal.replacing], {}
         # An unfinished change may itself be the cause: with one node down, an R2 stream makes the others unhealthy too.
-        for node in nodes if needs_health and self._journal.is_finished else ():
+        is_new_change = needs_health and self._journal.is_finished
+        for node in nodes if is_new_change else ():
             try:
-                wait(f"{node.handle} is not healthy", partial(find_health_problem, node), PREFLIGHT_S)
+                wait(f"{node.handle} is not healthy", partial(self.monitors.find_health_problem, node), PREFLIGHT_S)
             except CommandError as error:
                 raise CommandError(
                     f"{error}\nNothing was changed. If an interrupted run has stopped a node, name its state file with "
@@ -168,7 +173,7 @@ class Rollout:
                 ) from None
         for node in nodes:
             current[node] = self._deployment.current_build(node)
-            self._deployment.check_url(node)
+            self.monitors.check_url(node, may_have_moved=not is_new_change)
         return current
 
     def plan(
@@ -224,7 +229,7 @@ class Rollout:
                 self._admin.find_access(node)
             except NoAccessError:
                 progress("  `natsfleet admin` cannot log in, so lame duck mode alone will move this node's leaders")
-        for stream in fetch_verdict(node)["would_pause"]:
+        for stream in self.monitors.fetch_verdict(node)["would_pause"]:
             progress(f"  R1 stream '{stream['account']} > {stream['stream']}' pauses during the restart")
 
     def execute(self, steps: Sequence[Step], targets: Mapping[Node, str], *, dry_run: bool) -> Outcome:
@@ -284,7 +289,7 @@ class Rollout:
 
     def _replace(self, step: Step) -> None:
         journal, node = self._journal, step.node
-        if journal.replacing != node.handle or not find_health_problem(node):
+        if journal.replacing != node.handle or not self.monitors.find_health_problem(node):
             self._wait_until_safe(node, self._timeout_s)
             try:
                 progress(f"  safe to stop; {self._admin.run(node, 'drain')}")
@@ -307,7 +312,7 @@ class Rollout:
         def problem() -> str:
             if report := self._deployment.exit_report(node):
                 raise BuildError(f"{node.handle} did not start: {report}")
-            return find_health_problem(node) or self._find_health_problem()
+            return self.monitors.find_health_problem(node) or self._find_health_problem()
 
         wait("the cluster has not caught up", problem, self._timeout_s)
         journal.replacing, journal.is_final = "", journal.is_final or step.is_final
@@ -317,7 +322,7 @@ class Rollout:
         progress("  caught up")
 
     def _find_health_problem(self) -> str:
-        return next(filter(None, map(find_health_problem, self.nodes)), "")
+        return next(filter(None, map(self.monitors.find_health_problem, self.nodes)), "")
 
     def _start(self, node: Node, build: str) -> None:
         try:
@@ -330,7 +335,7 @@ class Rollout:
 
     def _wait_until_safe(self, node: Node, timeout_s: float) -> None:
         def find_blocker() -> str:
-            verdict = fetch_verdict(node)
+            verdict = self.monitors.fetch_verdict(node)
             is_down_already = node.handle == self._journal.replacing and verdict["error"]
             return "" if is_down_already else check_can_stop(verdict, self._tolerances)
 

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.tools.command import progress
-from services.tools.probe import probe
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 from services.tools.upgrade.rollout import Outcome, Rollout
@@ -174,7 +173,7 @@ class SecretChange:
     def _list_sites(self, users: set[str]) -> list[str]:
         sites = set()
         for node in self._rollout.nodes if users else ():
-            if (response := probe(f"{node.monitor_url}/leafz?auth=true")).status != 200:
+            if (response := self._rollout.monitors.fetch(node, "/leafz?auth=true")).status != 200:
                 raise CommandError(f"cannot list the leafnodes of {node.handle}: {response.text[:200]}")
             sites |= {
                 leaf["name"] for leaf in json.loads(response.text)["leafs"] if leaf.get("authorized_user") in users

@@ -6,13 +6,21 @@ import os
 import re
 import shlex
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.upgrade.deployment import LOCAL_NODE_VARIABLE, Deployment, Node, admin_command, names_config, run
-from services.tools.upgrade.identity import check_owner, parse_listeners
+from services.tools.upgrade.deployment import (
+    LOCAL_NODE_VARIABLE,
+    Completed,
+    Deployment,
+    Node,
+    admin_command,
+    names_config,
+    run,
+    try_run,
+)
+from services.tools.upgrade.identity import Varz, check_owner, parse_listeners
 
 _RUN_AS_PROCESS: Final = """
 import os, sys
@@ -68,13 +76,21 @@ class Systemd(Deployment):
             raise CommandError(f"{link} must be a symbolic link to the build of {node.handle}") from None
         return self.resolve(node, link)
 
-    def check_url(self, node: Node) -> None:
+    def check_url(self, node: Node, varz: Varz) -> None:
         """Compare the server behind the URL with the unit's main process."""
         proc = f"/proc/{self._show(node, 'MainPID')}"
         tables = self._run(node, "find", f"{proc}/net/", "-maxdepth", "1", "-name", "tcp*", "-exec", "cat", "{}", "+")
         descriptors = self._run(node, "find", f"{proc}/fd", "-ignore_readdir_race", "-printf", "%l\\n").splitlines()
-        fetch = partial(self._run, node, f"{self._link(node)}/bin/natsfleet", "health")
-        check_owner(node, parse_listeners(tables, descriptors), fetch)
+        listeners = parse_listeners(tables, descriptors)
+        check_owner(node, varz, listeners, lambda url: self.read_page(node, "/varz", url=url).text)
+
+    def health(self, node: Node, argument: str) -> Completed:
+        """Run the command like the unit's main process, because release 1.1.0 admits only its own user."""
+        if (pid := self._show(node, "MainPID")) == "0":
+            raise CommandError(f"{node.handle} is not running")
+        link = self._link(node)
+        command = ("/usr/bin/env", f"{LOCAL_NODE_VARIABLE}={pid}", f"{link}/bin/natsfleet", "health", argument)
+        return try_run(*self._on_host(node, f"{link}/bin/python", "-I", "-", pid, *command), stdin=_RUN_AS_PROCESS)
 
     def version(self, node: Node, build: str) -> str:
         """Query the build's version on the node's host."""
@@ -138,8 +154,11 @@ class Systemd(Deployment):
         return self._run(node, "systemctl", "show", "--value", f"--property={name}", _unit(node))
 
     def _run(self, node: Node, *command: str, stdin: str = "") -> str:
+        return run(*self._on_host(node, *command), stdin=stdin)
+
+    def _on_host(self, node: Node, *command: str) -> list[str]:
         host, argv = self.host(node), [*self._sudo, *command]
-        return run(*(["ssh", "-o", "BatchMode=yes", "--", host, shlex.join(argv)] if host else argv), stdin=stdin)
+        return ["ssh", "-o", "BatchMode=yes", "--", host, shlex.join(argv)] if host else argv
 
 
 def _unit(node: Node) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hmac import compare_digest
 from typing import Final
 
 from msgspec import Struct
@@ -9,9 +10,9 @@ from starlette.requests import Request
 
 from services.monitor.console.access.local_link import LocalLink
 from services.monitor.console.access.sessions import Credentials, Session, Sessions
-from services.monitor.console.access.visitors import Visitors, is_in
+from services.monitor.console.access.visitors import Visitors
 from services.shared.client.errors import CommandError
-from services.shared.config.options.node import ConsoleOptions
+from services.shared.process.role_plan import RolePlan
 from services.shared.role_link.console import Visitor
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.quote import quote
@@ -41,11 +42,9 @@ def _token(request: Request) -> str:
 
 
 class Gate:
-    def __init__(
-        self, options: ConsoleOptions, visitors: Visitors, sessions: Sessions, link: LocalLink, log: Logger
-    ) -> None:
-        self.requires_login = options.require_login
-        self._scrapers = options.scrapers
+    def __init__(self, plan: RolePlan, visitors: Visitors, sessions: Sessions, link: LocalLink, log: Logger) -> None:
+        self.requires_login = plan.options.fleet.console.require_login
+        self._monitor_token = plan.identity.monitor_token.encode()
         self.visitors = visitors
         self._sessions = sessions
         self._link = link
@@ -108,7 +107,6 @@ class Gate:
         """Return whether a request may read the endpoints that show all accounts, in spite of `require_login`."""
         if (session := self.session(request)) is not None:
             return session.is_operator
-        visitor = self.visitors.locate(request).visitor
-        if not visitor.is_address_known:
-            visitor = await self.visitors.identify(request)
-        return visitor.is_local or (visitor.is_address_known and is_in(visitor.ip, self._scrapers))
+        if self._monitor_token and compare_digest(_token(request).encode(), self._monitor_token):
+            return True
+        return await self.visitors.may_scrape(request)

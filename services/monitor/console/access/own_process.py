@@ -1,12 +1,14 @@
 """Asks the kernel whether a connection comes from a program of the server's own user that cannot be a proxy.
 
 That user can read the server's files anyway. A proxy has to get its requests from somewhere: it listens, has accepted a
-connection, or has a connection to another host.
+connection, or has a connection to another host. A proxy that gets them through a pipe looks like a script, which is why
+`trust_local_programs` can turn this off.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,7 +19,8 @@ from typing import Final, NamedTuple
 from services.shared.role_link.console import is_loopback
 
 _LISTENING: Final = "0A"
-_UNIX_LISTENING: Final = "00010000"
+_UNIX_UNNAMED_FIELDS: Final = 7
+"""A row of /proc/net/unix has a further field if the socket has a name."""
 
 
 class Endpoint(NamedTuple):
@@ -85,11 +88,11 @@ def _can_only_ask(sockets: dict[str, str]) -> bool:
         for each in table
         if each.inode in sockets and each.local[-5:] not in listening_ports and is_loopback(_decode_ip(each.remote))
     }
-    if any(row[3:4] == [_UNIX_LISTENING] and row[6] in sockets for row in _read_table("unix")):
-        return False
+    # An accepted Unix socket has the name of its listener. One that has connected, or is half of a pair, has none.
+    outgoing |= {row[6] for row in _read_table("unix") if len(row) == _UNIX_UNNAMED_FIELDS}
     for inode, path in sockets.items():
         # A socket of another network namespace is in no table, so the protocol is read from the descriptor.
         with suppress(FileNotFoundError):
-            if inode not in outgoing and b"TCP" in os.getxattr(path, "system.sockprotoname"):
+            if inode not in outgoing and re.search(b"TCP|UNIX", os.getxattr(path, "system.sockprotoname")):
                 return False
     return True

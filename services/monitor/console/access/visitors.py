@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 from starlette.requests import Request
 
+from services.monitor.console.access.gateways import list_gateways
 from services.monitor.console.access.local_link import is_login_offered, is_published_on_loopback
 from services.monitor.console.access.own_process import Endpoint, is_own_process
 from services.shared.net.web_server import TLS_STATE
@@ -56,6 +57,11 @@ def _endpoint(request: Request, side: str) -> Endpoint:
     return Endpoint(ip.removeprefix("::ffff:"), port)
 
 
+def _is_from_this_host(request: Request) -> bool:
+    ip = _endpoint(request, "client").ip
+    return is_loopback(ip) or ip == _endpoint(request, "server").ip
+
+
 def _find_forwarded_ip(request: Request, trusted: Sequence[str]) -> str:
     """Return the last address that no trusted proxy has. A browser can put anything before it."""
     ip = ""
@@ -75,6 +81,8 @@ class Visitors:
     def __init__(self, plan: RolePlan) -> None:
         self._is_offered = is_login_offered(plan)
         self._trusted = plan.options.fleet.console.trusted_proxies
+        self._scrapers = plan.options.fleet.console.scrapers
+        self._trusts_programs = plan.options.fleet.trust_local_programs
         self._reading_proc = asyncio.Lock()
 
     def locate(self, request: Request) -> Source:
@@ -87,7 +95,7 @@ class Visitors:
             return Source(Visitor(ip=ip, tls_version=tls, tls_cipher=tls), origin)
         session = request.scope.get("state", {}).get(TLS_STATE)
         is_proxied = any(name in headers for name in _FORWARDING_HEADERS)
-        is_near = is_published_on_loopback() or is_loopback(peer.ip) or peer.ip == _endpoint(request, "server").ip
+        is_near = is_published_on_loopback() or _is_from_this_host(request)
         visitor = Visitor(
             ip=peer.ip,
             port=peer.port,
@@ -103,11 +111,25 @@ class Visitors:
         if not source.needs_proof:
             return source.visitor
         is_direct = has_link and source.may_be_local
-        if not is_direct:
+        if not is_direct and self._trusts_programs:
             async with self._reading_proc:
                 ends = _endpoint(request, "client"), _endpoint(request, "server")
                 is_direct = await asyncio.to_thread(is_own_process, *ends)
         return replace(source.visitor, is_address_known=is_direct, is_local=is_direct and source.may_be_local)
+
+    async def may_scrape(self, request: Request) -> bool:
+        """Return whether the sender is local, or is known to have an address in `scrapers`."""
+        source = self.locate(request)
+        is_listed = is_in(source.visitor.ip, self._scrapers)
+        if is_listed and source.needs_proof and self._is_other_container(request):
+            return True
+        visitor = await self.identify(request)
+        return visitor.is_local or (visitor.is_address_known and is_listed)
+
+    def _is_other_container(self, request: Request) -> bool:
+        """A request to a published port, which may have passed a proxy on the host, has the address of a gateway."""
+        ip = _endpoint(request, "client").ip
+        return not (_is_from_this_host(request) or is_in(ip, self._trusted) or ip in list_gateways())
 
     def why_no_login(self, request: Request) -> str:
         """Return why this browser is not offered a login, or an empty string."""

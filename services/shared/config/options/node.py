@@ -144,6 +144,9 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """How many objects of each kind have series in `/metrics`, besides those that are in trouble."""
     otlp: OtlpOptions | None = None
     console: ConsoleOptions = ConsoleOptions()
+    trust_local_programs: bool = True
+    """The monitor infers from /proc that a request is local. A release that does not know this key ignores it in an
+    earlier `fleet` block, whereas in `console` it would ignore that whole block."""
     log_format: str = "text"
     account_server: AccountServerOptions | None = None
     """The resolver's HTTP listener."""

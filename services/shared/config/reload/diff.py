@@ -9,16 +9,17 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
+from services.shared.config.options.node import ConsoleOptions, Options, OtlpOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.units import SECOND, format_bool, format_float
 from services.shared.config.validation import configured_users
@@ -191,11 +192,27 @@ def _account_server(options: Options) -> str:
     return "none" if server is None else f"{'http' if server.tls is None else 'https'}://{server.host}:{server.port}"
 
 
-def _otlp(options: Options) -> str:
+def _format_value(value: object) -> str:
+    """Format an option or a block in the manner of a configuration file."""
+    if isinstance(value, Struct):
+        return f"{{{', '.join(f'{name}: {_format_value(each)}' for name, each in asdict(value).items())}}}"
+    if isinstance(value, tuple):
+        return f"[{', '.join(map(_format_value, value))}]"
+    if isinstance(value, bool):
+        return format_bool(value)
+    return "none" if value is None else quote(value) if isinstance(value, str) else str(value)
+
+
+def _console_option(name: str, options: Options) -> str:
+    return _format_value(getattr(options.fleet.console, name))
+
+
+def _otlp_option(name: str, options: Options) -> str:
     """The headers may have a secret, so only a short digest of them is shown."""
-    if (otlp := options.fleet.otlp) is None:
-        return "none"
-    return f"{otlp!r} with headers {zlib.crc32(repr(sorted(otlp.headers.items())).encode()):08x}"
+    otlp = options.fleet.otlp or OtlpOptions()
+    if name == "headers":
+        return f"digest {zlib.crc32(repr(sorted(otlp.headers.items())).encode()):08x}"
+    return _format_value(getattr(otlp, name))
 
 
 _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
@@ -210,7 +227,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("AccountResolver", _resolver),
     ("SystemAccount", _system_account),
     ("NoSystemAccount", lambda options: format_bool(options.no_system_account)),
-    ("AuthCallout", lambda options: str(options.authorization.callout or "none")),
+    ("AuthCallout", lambda options: _format_value(options.authorization.callout)),
     ("ProxyRequired", lambda options: format_bool(options.authorization.proxy_required)),
     ("ProxyProtocol", lambda options: format_bool(options.proxy_protocol)),
     ("HTTPHost", lambda options: options.http_host or options.host),
@@ -234,7 +251,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("JetStreamDomain", lambda options: options.js_domain.name),
     ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
     ("JsAccDefaultDomain", _default_domains),
-    ("FeatureFlags", lambda options: repr(options.feature_flags)),
+    ("FeatureFlags", lambda options: _format_value(options.feature_flags)),
     ("JetStreamRequestQueueLimit", lambda options: str(_jetstream(options).request_queue_limit)),
     ("JetStreamInfoQueueLimit", lambda options: str(_jetstream(options).info_queue_limit)),
     ("NoJetStreamStrict", lambda options: format_bool(not _jetstream(options).strict)),
@@ -248,8 +265,9 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
     ("fleet stream_workers", lambda options: str(options.fleet.stream_workers)),
     ("fleet long_step", lambda options: format_go_duration(options.fleet.long_step_ns)),
-    ("fleet console", lambda options: repr(options.fleet.console)),
-    ("fleet otlp", _otlp),
+    *((f"fleet console {name}", partial(_console_option, name)) for name in ConsoleOptions.__struct_fields__),
+    *((f"fleet otlp {name}", partial(_otlp_option, name)) for name in OtlpOptions.__struct_fields__),
+    ("fleet trust_local_programs", lambda options: format_bool(options.fleet.trust_local_programs)),
     ("fleet log_format", lambda options: options.fleet.log_format),
     ("fleet auto_finalize", lambda options: format_bool(options.fleet.auto_finalize)),
     ("fleet stream_sync_intervals", lambda options: format_bool(options.fleet.stream_sync_intervals)),

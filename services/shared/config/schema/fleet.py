@@ -270,6 +270,7 @@ _RULES: Final = table(
     ("backup_grant", "backup_grant", _backup_grant),
     ("backup_interval", "backup_interval_ns", _positive_duration),
     ("console", "console", _console),
+    ("trust_local_programs", "trust_local_programs", boolean),
     ("log_format", "log_format", _log_format),
     ("role_link", "role_link", _role_link),
     ("account_server", "account_server", parse_account_server),

@@ -1,0 +1,72 @@
+"""Reads the nodes' monitoring pages: at their URLs if possible, and otherwise beside the node.
+
+A change can make a URL useless, with `require_login` or another address. The rollout must still finish it, or undo it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.shared.client.errors import CommandError
+from services.tools.command import progress
+from services.tools.probe import Response, probe
+from services.tools.upgrade.checks import Verdict, parse_verdict
+from services.tools.upgrade.deployment import Deployment, Node
+from services.tools.upgrade.identity import Varz, parse_varz
+
+_ANSWERS: Final = (200, 503)
+_NEEDS_LOGIN: Final = 401
+
+
+class Monitors:
+    """The monitoring ports of one deployment."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment = deployment
+        self._unverified: set[Node] = set()
+        """The nodes whose URLs did not show `/varz`, and may therefore be those of other nodes."""
+
+    def check_url(self, node: Node, *, may_have_moved: bool) -> None:
+        """Check that a running node's URL is its own, or else stop using the URL. Raise CommandError."""
+        response = probe(f"{node.monitor_url}/varz")
+        if not (varz := parse_varz(response.text)).get("server_id"):
+            if response.status != _NEEDS_LOGIN and not may_have_moved:
+                raise CommandError(f"{node.monitor_url} is not the monitoring URL of a server: {response.text[:200]}")
+            if response.status != _NEEDS_LOGIN:
+                progress(f"{node.monitor_url} does not answer, so {node.handle} is asked on its own host")
+            self._unverified.add(node)
+            varz = self.fetch_varz(node)
+        self._deployment.check_url(node, varz)
+
+    def fetch(self, node: Node, path: str) -> Response:
+        """Return a JSON page. If the node answers in neither way, the text has both reasons."""
+        direct = None if node in self._unverified else probe(node.monitor_url + path)
+        if direct is not None and direct.status in _ANSWERS:
+            return direct
+        beside = self._deployment.read_page(node, path)
+        if direct is None or beside.status in _ANSWERS:
+            return beside
+        reason = direct.text.strip()[:200] or f"status {direct.status}"
+        return Response(direct.status, f"{reason}; beside the node: {beside.text}")
+
+    def fetch_varz(self, node: Node) -> Varz:
+        """Return the node's `/varz`. Raise CommandError."""
+        response = self.fetch(node, "/varz")
+        if not (varz := parse_varz(response.text)).get("server_id"):
+            raise CommandError(f"cannot read /varz of {node.handle}: {response.text[:600]}")
+        return varz
+
+    def fetch_verdict(self, node: Node) -> Verdict:
+        """Return the node's answer to `/safe-to-stop`."""
+        return parse_verdict(self.fetch(node, "/safe-to-stop"))
+
+    def fetch_name(self, node: Node) -> str:
+        """Return the node's server name. Raise CommandError."""
+        if (verdict := self.fetch_verdict(node))["error"]:
+            raise CommandError(f"{node.handle}: {verdict['error']}")
+        return verdict["server"]
+
+    def find_health_problem(self, node: Node) -> str:
+        """Return why the node is not healthy, or an empty string."""
+        response = self.fetch(node, "/healthz")
+        return "" if response.status == 200 else response.text or f"status {response.status}"
