@@ -16,7 +16,7 @@ from tests.cluster.jetstream.test_placement import TAGS, get_peer_names, wait_fo
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster
 from tests.kit.servers import REPOSITORY
-from tests.operations.host import installed_build
+from tests.operations.host import get_page, installed_build
 from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload, run_under_load
@@ -179,3 +179,16 @@ def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(projec
         project.assert_up_changes_nothing()
 
     run_under_load(upgrade_and_roll_back, has_edge=False, **client)
+
+
+@pytest.mark.parametrize("commit", RECENT[:1], ids=shorten)
+def test_node_of_a_release_that_requires_a_login_upgrades_and_rolls_back(single_node, release):
+    """Release 1.1.0 has no monitoring token, so the command depends on its trust in local programs."""
+    project = single_node
+    (project.folder / "local/own.conf").write_text("fleet { console { require_login: true } }")
+    project.run("docker", "tag", "natsfleet", "natsfleet:next")
+    project.add_release("natsfleet", release, release / "source")
+    project.up()
+    for flag in ("--to=natsfleet:next", "--rollback"):
+        assert get_page(8222, "/varz").status == 401
+        assert "replaced 1 node(s)" in project.rolling_upgrade(flag, "--timeout=60")

@@ -75,7 +75,7 @@ class Deployment(ABC):
     def read_page(self, node: Node, path: str, *, url: str = "") -> Response:
         """Read a JSON page of the node's monitoring port beside the node, where that needs no login.
 
-        Up to release 1.1.0, the command cannot find the page itself. It gets `url`, and the node takes it for a local program.
+        Up to release 1.1.0, the command cannot find the page itself. It gets `url`, and counts as a local program.
         """
         try:
             result = self.health(node, f"--page={path}")
