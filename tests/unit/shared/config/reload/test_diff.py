@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from services.shared.config.options.cluster import ClusterOptions, CompressionOptions
 from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import FleetOptions, Options
+from services.shared.config.options.node import ConsoleOptions, FleetOptions, Options, OtlpOptions
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.options.tls import TlsFile, TlsOptions
 from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
@@ -94,6 +94,16 @@ def test_tls_flags_prevent_reload() -> None:
 def test_fleet_data_dir_cannot_change() -> None:
     reason = _reason(Options(), Options(fleet=FleetOptions(data_dir="d")))
     assert reason == "config reload not supported for fleet data_dir: old=, new=d"
+
+
+def test_refusal_names_the_changed_option_of_a_block() -> None:
+    scrapers = FleetOptions(console=ConsoleOptions(scrapers=("10.0.0.0/8",)))
+    assert _reason(Options(), Options(fleet=scrapers)).endswith('fleet console scrapers: old=[], new=["10.0.0.0/8"]')
+    before, after = (
+        Options(fleet=FleetOptions(otlp=OtlpOptions(headers={"key": key}))) for key in ("s3cret", "hidden")
+    )
+    reason = _reason(before, after)
+    assert "fleet otlp headers: old=digest" in reason and "s3cret" not in reason and "hidden" not in reason
 
 
 def test_renewed_certificates_are_reloaded() -> None:
