@@ -32,7 +32,7 @@ _PATTERNS = (
     r"test_memory_streams_are_full_before_the_container\[256-3\]",
     r"test_migration\.py::test_all_stream_types_migrate_with_consumers\[2\.1[12]\]",
     r"test_migration\.py::test_twenty_streams_move_under_writes_and_after_a_kill",
-    r"test_monitoring_options\.py::.*\[(?!console\.require_login|http_base_path)",
+    r"test_monitoring_options\.py::.*\[(?!console\.require_login)",
     r"test_mqtt\.py::test_acknowledged_messages_survive_kills_and_sessions_move",
     r"test_production\.py",
     r"test_simultaneous_drills_are_each_named_in_time|test_healthy_cluster_raises_nothing",
