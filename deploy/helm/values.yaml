@@ -74,7 +74,13 @@ natsfleet:
     $tplYaml: |
       {{- $first := .Values.extraResources | default list | first | default dict }}
       {{- if not (and (eq (len $first) 1) (contains "natsfleet.job" (toJson $first))) }}
-      {{- fail "your extraResources would replace the hook that makes scaling safe; move them to natsfleet.extraResources" }}
+      {{- $name := .Values.statefulSet.name | default (include "nats.fullname" .) }}
+      {{- $running := lookup "apps/v1" "StatefulSet" (include "nats.namespace" .) $name | dig "spec" "replicas" 0 }}
+      {{- $own := .Values.natsfleet }}
+      {{- $shrinks := and .Values.config.cluster.enabled (gt (int $running) (int .Values.config.cluster.replicas)) }}
+      {{- if or $shrinks $own.backup.schedule $own.prometheusOperator.enabled $own.extraResources }}
+      {{- fail "your extraResources replace the objects for scaling, backups and scraping; move them to natsfleet.extraResources" }}
+      {{- end }}
       {{- end }}
 
 extraResources:

@@ -193,7 +193,8 @@ class EdgeService:
                     if self._provided.get(site) is not self._require_edge():
                         await self._provide(site)
             if self._unapplied:
-                await trio.sleep(min(READ_PAUSE_FACTOR * (trio.current_time() - started_s), RETRY_PAUSE_MAX_S))
+                ended_s = trio.current_time()
+                await trio.sleep_until(ended_s + min(READ_PAUSE_FACTOR * (ended_s - started_s), RETRY_PAUSE_MAX_S))
             with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
                 await self._logged_in.wait()
 

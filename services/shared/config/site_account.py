@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.shared.accounts.registry import jetstream_limits_by_account
 from services.shared.config.options.node import Options
 from services.shared.wire.edge import SITE_USER
 
 
 def bind_site_account(options: Options) -> Options:
     """Link the only account with JetStream, which has the template's streams. `edge join` cannot know its name."""
-    accounts = [name for name, limits in jetstream_limits_by_account(options).items() if limits is not None]
+    accounts = [account.name for account in options.accounts if account.jetstream is not None]
     if options.leafnodes is None or len(accounts) != 1:
         return options
     remotes = tuple(

@@ -132,18 +132,29 @@ def test_helm_lowers_the_replicas_only_after_the_hook_has_succeeded(api):
     assert "nats-scale" not in api.kubectl("get", "jobs,roles,rolebindings,serviceaccounts")
 
 
+def test_values_that_replace_the_hook_work_until_they_lower_the_replicas(api):
+    own = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"}}
+    flag = f"--set-json=extraResources=[{json.dumps(own)}]"
+    run(*build_helm_command("install", flag), **api.environment)
+    run(*build_helm_command("upgrade", flag, "--set=config.cluster.replicas=5"), **api.environment)
+    assert "move them to natsfleet.extraResources" in run(
+        *build_helm_command("upgrade", flag), fails=True, **api.environment
+    )
+    assert count_replicas(api) == 5
+
+
 @pytest.mark.parametrize(
-    ("flag", "error"),
+    ("flags", "error"),
     [
-        ("--set=extraResources[0].kind=Secret", "move them to natsfleet.extraResources"),
-        ('--set-json=extraResources=[{"kind": "Secret"}]', "move them to natsfleet.extraResources"),
-        (BACKUP[0], "natsfleet.backup.location must name"),
-        (OPERATOR[0], "add --set-file"),
+        (["--set=extraResources[0].kind=Secret", *BACKUP], "move them to natsfleet.extraResources"),
+        (['--set-json=extraResources=[{"kind": "Secret"}]', *OPERATOR], "move them to natsfleet.extraResources"),
+        (BACKUP[:1], "natsfleet.backup.location must name"),
+        (OPERATOR[:1], "add --set-file"),
     ],
     ids=["hook changed", "hook replaced", "backup", "alerts"],
 )
-def test_incomplete_values_are_refused(flag, error):
-    assert error in run(*build_helm_command("template", flag), fails=True)
+def test_incomplete_values_are_refused(flags, error):
+    assert error in run(*build_helm_command("template", *flags), fails=True)
 
 
 def test_own_objects_and_server_names_are_used():

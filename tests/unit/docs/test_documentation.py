@@ -54,11 +54,13 @@ def test_reference_matches_help(subcommand: str) -> None:
     section = read_section(words[0])
     flag = re.compile(r"--\w+(?:-\w+)*")
     usage = read_help(*words)
+    if subcommand == "edge":  # each action has options of its own
+        usage += "".join(read_help("edge", action) for action in re.findall(r"^    ([a-z]+) ", usage, re.MULTILINE))
     assert "example:" in usage and "The exit code is" in usage and "--json" in usage
     expected = set(flag.findall(usage)) - {"--help", "--json"}
     if "-inbox-prefix" in usage:  # the page lists the connection flags once, without the side that `migrate` adds
         shared = set(flag.findall(read_section("Connection options")))
-        if subcommand not in ("admin", "backup", "restore"):
+        if subcommand not in ("admin", "backup", "edge", "restore"):
             shared.remove("--local")
         sides = ("--from-", "--to-") if subcommand == "migrate" else ("--",)
         wanted = {side + name[2:] for side in sides for name in shared}

@@ -78,7 +78,7 @@ def _template(entry: Entry, *, are_buckets: bool) -> tuple[SiteStream, ...]:
 def _parse_with_placeholders(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
     """Other text in double braces is left alone, because subject transforms have functions of their own."""
     declaration = parse_declaration(entry, is_bucket=is_bucket)
-    for text in (declaration.name, *(field.json.decode() for field in declaration.fields)):
+    for text in (declaration.name, *(str(each.json, "utf-8") for each in declaration.fields)):
         if found := _MISSPELLED.search(text.replace(SITE_PLACEHOLDER, "")):
             raise entry.error(f"{quote(found[0])} misspells {SITE_PLACEHOLDER}")
     return declaration

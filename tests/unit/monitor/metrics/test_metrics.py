@@ -167,6 +167,7 @@ def test_every_metric_is_documented() -> None:
         "expiries": [{"kind": "certificate", "name": "a.pem", "time_s": 1}],
         "unreachable_routes": [],
         "expected_leafnodes": ["shop"],
+        "revoked_leafnodes": ["stolen"],
         "harms": [{"cause": "dropped", "total": 1, "recent": 1, "since_s": 1, "last_s": 1}],
         "leaf_remotes": 0,
         "leaf_remotes_connected": 0,
