@@ -9,7 +9,14 @@ from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exposition import gauge
 from services.monitor.metrics.object_limit import ObjectLimit
-from services.shared.problems.site_checks import AgedBacklog, Trouble, age_backlogs, merge_sites, rate_site
+from services.shared.problems.site_checks import (
+    AgedBacklog,
+    Trouble,
+    age_backlogs,
+    find_duplicated,
+    merge_sites,
+    rate_site,
+)
 from services.shared.system.reports import EdgeSite, RouterReport, SiteStatus
 
 
@@ -49,9 +56,13 @@ _STATUS_GAUGES: Final = (
 
 def collect_site_metrics(router: RouterReport, limit: ObjectLimit, now_s: float) -> Iterator[Metric]:
     sites = sorted(merge_sites([router]), key=lambda site: site.since_s)
-    rows = [_Row({"account": site.account, "remote": site.label}, site, rate_site(site, now_s)) for site in sites]
+    duplicated = find_duplicated([router])
+    rows = [
+        _Row({"account": site.account, "remote": site.label}, site, rate_site(site, now_s, duplicated=duplicated))
+        for site in sites
+    ]
     # Not limited, so that a dashboard can list every site.
-    help_text = "0 if a site is well, 1 own problems, 2 disk nearly full, 3 disconnected, 4 messages near max_age."
+    help_text = "0 well, 1 own problems, 2 disk nearly full, 3 duplicate name, 4 disconnected, 5 messages near max_age."
     yield gauge("natsfleet_site_trouble", help_text, [(row.labels, int(row.trouble)) for row in rows])
     rows = limit.select(rows, lambda row: row.trouble != Trouble.NONE, kind="site").kept
     versions = [({**row.labels, "version": row.site.version}, 1) for row in rows]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -20,8 +20,14 @@ class Trouble(IntEnum):
     NONE = 0
     UNHEALTHY = 1
     DISK_LOW = 2
-    DISCONNECTED = 3
-    EXPIRING = 4
+    DUPLICATED = 3
+    DISCONNECTED = 4
+    EXPIRING = 5
+
+
+class SiteKey(NamedTuple):
+    name: str
+    account: str
 
 
 class AgedBacklog(NamedTuple):
@@ -54,11 +60,18 @@ def age_backlogs(site: EdgeSite, now_s: float) -> list[AgedBacklog]:
     return sorted(aged, key=lambda each: (-each.share, -each.age_s))
 
 
-def rate_site(site: EdgeSite, now_s: float) -> Trouble:
+def find_duplicated(routers: Iterable[RouterReport]) -> set[SiteKey]:
+    """Return the names that two running sites share."""
+    return {SiteKey(each.name, each.account) for router in routers for each in router.duplicate_leafnodes}
+
+
+def rate_site(site: EdgeSite, now_s: float, *, duplicated: Container[SiteKey]) -> Trouble:
     if _find_expiring(site, now_s):
         return Trouble.EXPIRING
     if not site.is_connected:
         return Trouble.DISCONNECTED
+    if SiteKey(site.name, site.account) in duplicated:
+        return Trouble.DUPLICATED
     if site.status and site.status.is_disk_low:
         return Trouble.DISK_LOW
     return Trouble.UNHEALTHY if _describe_own_problems(site) else Trouble.NONE

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.cluster.leafnodes.test_hub_cluster import remote, start_hub
-from tests.kit.console import problems, until_problem
+from tests.kit.console import column, load_page, problems, until_problem
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import consistently, eventually
 from tests.kit.fault_proxy import BlockedDirection, fault_proxy_to
@@ -30,6 +30,13 @@ async def test_clones_are_named(fleet: Deployment, node: str) -> None:
         assert series in (await get(fleet["n1"], "/metrics")).text
         assert len(await problems(fleet["n1"], "LeafnodeDuplicated")) == 1
         assert len(WARNING.findall(fleet["n1"].log_text())) == 1
+
+        async def is_shown() -> bool:
+            states = column((await load_page(fleet["n1"], "sites"))["Edge sites"], 1)
+            trouble = 'natsfleet_site_trouble{account="APP",account_id="APP",remote="shop"} 3'
+            return states == ["duplicate name"] and trouble in (await get(fleet["n1"], "/metrics")).text
+
+        await eventually(is_shown, what="the list of sites to show the duplicate")
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"], ids=["same node", "different nodes"])

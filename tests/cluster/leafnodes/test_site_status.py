@@ -156,7 +156,7 @@ async def test_idle_site_sends_nothing_more_and_is_warned_of_while_it_is_away(fl
         cable.block(BlockedDirection.BOTH)
         problem = await until_problem(hub, "SiteMessagesExpiring", within_s=30)
         assert problem["title"] == "Edge site shop may lose unsent messages"
-        assert await read_gauge(hub, "trouble") == 4
+        assert await read_gauge(hub, "trouble") == 5
 
 
 async def test_disk_and_own_problems_are_reported(fleet: Deployment, tmp_path: Path) -> None:
@@ -194,7 +194,7 @@ async def test_nats_server_site_appears_with_what_its_connection_tells(fleet: De
         table = (await load_page(fleet["hub"], "sites"))["Edge sites"]
         assert column(table, 1) == ["connected"] and column(table, 4)[0].startswith("NATS 2.")
         assert await read_gauge(fleet["hub"], "unsent_messages", "plain") is None
-    await until_gauge(fleet["hub"], "trouble", 3, "plain")
+    await until_gauge(fleet["hub"], "trouble", 4, "plain")
 
 
 @pytest.mark.parametrize("go", ["go1.26", "natsfleet 1.1.0"])
@@ -225,7 +225,7 @@ async def test_invalid_status_is_named_and_a_flood_ends_the_connection(fleet: De
         await send_status(site, WELL)
         assert await read_gauge(hub, "trouble") == 0
         await site.send(f"INFO {json.dumps({'site_status': WELL})}\r\n".encode() * 2 * BURST_MAX)
-        await until_gauge(hub, "trouble", 3)
+        await until_gauge(hub, "trouble", 4)
         assert "sends its status too often" in hub.log_text()
 
 
@@ -235,7 +235,7 @@ async def test_node_forgets_a_site_that_has_moved_to_another(fleet: Deployment) 
     async with AsyncExitStack() as stack:
         await join(stack, fleet["n1"], "shop", LATE, **login)
     await until_problem(fleet["n2"], "LeafnodeMissing")
-    assert await read_gauge(fleet["n1"], "trouble") == 4
+    assert await read_gauge(fleet["n1"], "trouble") == 5
     fleet.start("shop", remote(listeners["n2"]))
     await until_gauge(fleet["n2"], "trouble", 0)
     await until_gauge(fleet["n1"], "trouble", None)
@@ -276,7 +276,7 @@ async def test_console_lists_the_worst_site_first_and_shows_its_text_as_text(fle
             await join(stack, hub, name, status)
         await (await join(stack, hub, "oslo", WELL | idle)).close()
         await until_problem(hub, "SiteDiskLow")
-        await until_gauge(hub, "trouble", 3, "oslo")
+        await until_gauge(hub, "trouble", 4, "oslo")
         async with browser(tmp_path / "profile") as page:
             operator, folder = Operator(page), os.environ.get("CONSOLE_SCREENSHOTS")
             await operator.open(hub)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from services.monitor.console.pages.context import Context, time_cell
@@ -14,6 +14,7 @@ from services.shared.problems.site_checks import (
     AgedBacklog,
     Trouble,
     age_backlogs,
+    find_duplicated,
     merge_sites,
     rate_site,
 )
@@ -23,6 +24,7 @@ from services.shared.wire.times import SECOND_NS, rfc3339
 _STATES: Final[Mapping[Trouble, Cell]] = {
     Trouble.EXPIRING: Cell("messages near max_age", tone="critical"),
     Trouble.DISCONNECTED: Cell("disconnected", tone="warning"),
+    Trouble.DUPLICATED: Cell("duplicate name", tone="warning"),
     Trouble.DISK_LOW: Cell("disk nearly full", tone="warning"),
     Trouble.UNHEALTHY: Cell("has problems", tone="warning"),
     Trouble.NONE: Cell("connected", tone="ok"),
@@ -50,8 +52,9 @@ def _list_routers(context: Context) -> list[RouterReport]:
     return [server.router for server in context.seen.servers.values() if server.router]
 
 
-def _rate(site: EdgeSite, now_s: float) -> _Rated:
-    return _Rated(site, rate_site(site, now_s), age_backlogs(site, now_s))
+def _rate(context: Context, known: Iterable[EdgeSite]) -> list[_Rated]:
+    duplicated, now_s = find_duplicated(_list_routers(context)), context.seen.now_s
+    return [_Rated(site, rate_site(site, now_s, duplicated=duplicated), age_backlogs(site, now_s)) for site in known]
 
 
 def _rank(rated: _Rated) -> tuple[float, ...]:
@@ -116,7 +119,7 @@ async def sites(context: Context) -> Page:
     known = merge_sites(routers)
     expected = {name for router in routers for name in router.expected_leafnodes} - {site.name for site in known}
     known += [EdgeSite(name, "", "", "it is expected", 0) for name in expected]
-    rated = [_rate(site, context.seen.now_s) for site in known]
+    rated = _rate(context, known)
     totals: dict[str, Value] = {
         "Sites": f"{len(rated):,}",
         "Disconnected": f"{sum(not site.is_connected for site in known):,}",
@@ -143,7 +146,7 @@ def describe_site(context: Context, *, name: str, account: str) -> list[Section]
     known = (each for each in merge_sites(_list_routers(context)) if (each.label, each.account) == (name, account))
     if (site := next(known, None)) is None:
         return []
-    rated, status = _rate(site, context.seen.now_s), site.status
+    (rated,), status = _rate(context, [site]), site.status
     facts: dict[str, Value] = {
         "State": _state(rated),
         "Connected" if site.is_connected else "Disconnected": _time(site.since_s),
