@@ -24,6 +24,7 @@ class FaultProxy:
 
     def __init__(self, target: int) -> None:
         self.port = 0
+        self.carried_bytes = 0
         self._target = target
         self._is_recording = False
         self._blocked: BlockedDirection | None = None
@@ -91,6 +92,7 @@ class FaultProxy:
                     await sink.send_eof()
                     return
                 self._sent.get((source, sink), bytearray()).extend(data)
+                self.carried_bytes += len(data)
                 await sink.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             # A reset closes both directions.

@@ -1,0 +1,1 @@
+"""The benchmark of a hub with many edge sites."""
