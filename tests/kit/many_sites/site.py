@@ -34,6 +34,26 @@ LEAVE_S: Final = 0.3
 """How long a site stays at a node that has announced lame duck mode."""
 TICK_S: Final = 0.1
 WELL: Final = {"version": "simulated", "disk_total_bytes": 64 << 30, "disk_free_bytes": 40 << 30}
+_CONSUMER_VERBS: Final = [
+    "CREATE",
+    "DELETE",
+    "DURABLE",
+    "INFO",
+    "LEADER",
+    "LIST",
+    "NAMES",
+    "PAUSE",
+    "PEER",
+    "RESET",
+    "UNPIN",
+]
+_API_INTEREST: Final = (
+    *["*", "INFO", "$KV.>", "$OBJ.>", "ACCOUNT.>", "CONSUMER.>", "DIRECT.>", "META.>", "SERVER.>", "STREAM.>"],
+    *(f"CONSUMER.{verb}.>" for verb in _CONSUMER_VERBS),
+    "DIRECT.GET.KV_settings",
+    "DIRECT.GET.KV_settings.>",
+)
+"""What a real site subscribes to in its JetStream API, so that a simulated one costs the hub as much."""
 _LINK_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 
 
@@ -210,7 +230,8 @@ class SimulatedSite:
         self.is_connected, self._connection.deadline = True, math.inf
         self._ping_due_s, self._pings_out = time.monotonic() + PING_INTERVAL_S, 0
         self.connections_ns.append(time.time_ns())
-        subjects = (f"$JS.{self.name}.API.>", f"$JS.FC.{self.name}.*.*.*.*", f"{self.mirror.inbox}.*")
+        subjects = [f"$JS.{self.name}.API.{each}" for each in _API_INTEREST]
+        subjects += [f"$JS.FC.{self.name}.*.*.*.*", f"{self.mirror.inbox}.*"]
         self._send("".join(f"LS+ {subject}\r\n" for subject in subjects).encode())
         self.report(self._status)
         self.mirror.on_connected()
