@@ -29,6 +29,8 @@ SHARED_USER: Final = "shared"
 PING_INTERVAL_S: Final = 10
 PINGS_MAX: Final = 3
 HANDSHAKE_S: Final = 6
+HANDSHAKES_MAX: Final = 32
+"""One process does the TLS handshakes of all sites. With more at once, it misses their timeouts itself on a busy machine."""
 RECONNECT_S: Final = 1
 LEAVE_S: Final = 0.3
 """How long a site stays at a node that has announced lame duck mode."""
@@ -72,7 +74,8 @@ def generate_seed() -> str:
 class SimulatedSite:
     """Dials the local `ports` in a random order. `connections_ns` has the Unix time of each login."""
 
-    def __init__(self, login: Login, ports: Sequence[int], tls: ssl.SSLContext) -> None:
+    def __init__(self, login: Login, ports: Sequence[int], tls: ssl.SSLContext, handshakes: trio.Semaphore) -> None:
+        self._handshakes = handshakes
         self.login: Final = login
         self.name: Final = login.name
         self.origin: Final = Origin(self.name, self._send, lambda subject: subject in self._interest)
@@ -140,16 +143,12 @@ class SimulatedSite:
             await self._link_up.wait()
 
     async def _connect(self, port: int) -> None:
-        self._connection.deadline = trio.current_time() + HANDSHAKE_S
-        plain = await trio.open_tcp_stream("127.0.0.1", port)
+        sockets: list[trio.SocketStream] = []
         try:
-            line = b""
-            while not line.endswith(b"\r\n"):
-                if not (data := await plain.receive_some()):
-                    return
-                line += data
-            stream = trio.SSLStream(plain, self._tls, server_hostname="127.0.0.1", https_compatible=True)
-            await stream.send_all(f"CONNECT {json.dumps(self._build_connect(json.loads(line[5:])))}\r\n".encode())
+            async with self._handshakes:
+                self._connection.deadline = trio.current_time() + HANDSHAKE_S
+                sockets.append(plain := await trio.open_tcp_stream("127.0.0.1", port))
+                stream = await self._send_connect(plain)
             self._output.clear()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, stream)
@@ -157,9 +156,19 @@ class SimulatedSite:
                 nursery.cancel_scope.cancel()
         finally:
             self.is_connected, self._interest = False, set()
-            self._abandoned.append(plain)
+            self._abandoned += sockets
             if self._link_up.is_set():
                 self._close_abandoned()
+
+    async def _send_connect(self, plain: trio.SocketStream) -> trio.abc.Stream:
+        line = b""
+        while not line.endswith(b"\r\n"):
+            if not (data := await plain.receive_some()):
+                raise ConnectionError("the hub has closed the connection")
+            line += data
+        stream = trio.SSLStream(plain, self._tls, server_hostname="127.0.0.1", https_compatible=True)
+        await stream.send_all(f"CONNECT {json.dumps(self._build_connect(json.loads(line[5:])))}\r\n".encode())
+        return stream
 
     def _close_abandoned(self) -> None:
         while self._abandoned:
@@ -245,10 +254,11 @@ class SimulatedSites:
         self._nursery = nursery
         self._ports = ports
         self._tls = tls
+        self._handshakes = trio.Semaphore(HANDSHAKES_MAX)
         nursery.start_soon(self._tick)
 
     def start(self, login: Login) -> SimulatedSite:
-        self.sites.append(site := SimulatedSite(login, self._ports, self._tls))
+        self.sites.append(site := SimulatedSite(login, self._ports, self._tls, self._handshakes))
         self._nursery.start_soon(site.run)
         return site
 
