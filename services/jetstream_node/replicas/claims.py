@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -24,6 +25,8 @@ from services.shared.wire.stored_formats import CLAIMS_FORMAT, SWAP_FORMAT
 
 CONFIRM_TIMEOUT_S: Final = 1.0
 """How long a node waits for the routers to confirm. One that hangs never does."""
+WARNING_INTERVAL_S: Final = 60.0
+"""A router that is late is so for every group that changes its leader then, which can be thousands."""
 _SWAP_KEY: Final = 0xFFFF_FFFF << 32
 """With the replacement's group number, the key of a swap. Must match `is_swap` in `engine/core/src/protocol/claim.rs`."""
 
@@ -58,6 +61,7 @@ class Claims:
         self._claims: dict[int, list[Subscription]] = {}
         self._silent: set[Subscription] = set()
         self._stopped: set[int] = set()
+        self._warned_s = -math.inf
 
     def offer(self, group: int) -> None:
         """Claim a group whose subscriptions are complete."""
@@ -133,7 +137,8 @@ class Claims:
     async def _wait_suspended(self, suspend: Callable[[int], None]) -> None:
         with trio.move_on_after(CONFIRM_TIMEOUT_S) as scope:
             await self._interest.wait_confirmed(suspend)
-        if scope.cancelled_caught:
+        if scope.cancelled_caught and trio.current_time() >= self._warned_s + WARNING_INTERVAL_S:
+            self._warned_s = trio.current_time()
             self._log.warn(
                 f"JetStream: a router has not confirmed a change of leader within {CONFIRM_TIMEOUT_S:g} s; "
                 "the requests that it has already sent may time out"
