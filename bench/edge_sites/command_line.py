@@ -9,6 +9,7 @@ with the number of sites.
 from __future__ import annotations
 
 import argparse
+import signal
 import traceback
 from typing import Final
 
@@ -57,6 +58,8 @@ def main() -> int:
     )
     runs: dict[str, Results] = {}
     with launches(options.server) as servers:
+        # trio unwinds its tasks, which stop the servers, only for SIGINT. An exit from a handler leaves them running.
+        signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
         for launch in servers:
             results = runs[launch.label] = Results()
             (folder := launch.directory / launch.label).mkdir()

@@ -110,7 +110,8 @@ class _Run:
                 for name in NODES:
                     await self._hub.stop_gracefully(name)
                     await self._hub.start(name)
-            outage_ns = time.time_ns()
+                # Later events are not waited for, so the outage can delay them.
+                restarted_ns = time.time_ns()
             async with self._phase("Outage of half of the sites", completes=False):
                 for site in self._sites.list_half():
                     site.cut()
@@ -125,7 +126,7 @@ class _Run:
         async with self._connect() as client:
             verdict = await verify_copies(client, self._sites.events)
         self._results.faults += verdict.faults + await verify_mirrors(self._sites, self._settings)
-        self._record_delays(verdict, "in the rolling restart", range(restart_ns, outage_ns))
+        self._record_delays(verdict, "in the rolling restart", range(restart_ns, restarted_ns))
         self._record_resumptions(verdict, return_ns)
         self._record_totals(verdict)
 
