@@ -12,7 +12,7 @@ natsfleet:
 container:
   merge:
     envFrom:
-      - secretRef: {name: {$tplYaml: "{{ .Values.natsfleet.backup.secretName }}"}}
+      - secretRef: {name: {$tplYaml: '{{ required "give deploy/helm/backup.yaml after values.yaml" .Values.natsfleet.backup.secretName }}'}}
 
 config:
   merge:

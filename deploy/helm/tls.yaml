@@ -3,6 +3,9 @@
 tlsCA: {enabled: true, secretName: nats-tls}
 
 config:
+  # The chart's reloader sends SIGHUP, which fails while another change waits for a restart.
+  merge:
+    fleet: {reload_certificates: true}
   nats:
     tls: {enabled: true, secretName: nats-tls}
   cluster:

@@ -72,15 +72,20 @@ natsfleet:
   extraResources: []
   check:
     $tplYaml: |
-      {{- $first := .Values.extraResources | default list | first | default dict }}
-      {{- if not (and (eq (len $first) 1) (contains "natsfleet.job" (toJson $first))) }}
-      {{- $name := .Values.statefulSet.name | default (include "nats.fullname" .) }}
-      {{- $running := lookup "apps/v1" "StatefulSet" (include "nats.namespace" .) $name | dig "spec" "replicas" 0 }}
       {{- $own := .Values.natsfleet }}
-      {{- $shrinks := and .Values.config.cluster.enabled (gt (int $running) (int .Values.config.cluster.replicas)) }}
-      {{- if or $shrinks $own.backup.schedule $own.prometheusOperator.enabled $own.extraResources }}
-      {{- fail "your extraResources replace the objects for scaling, backups and scraping; move them to natsfleet.extraResources" }}
+      {{- $name := .Values.statefulSet.name | default (include "nats.fullname" .) }}
+      {{- $running := lookup "apps/v1" "StatefulSet" (include "nats.namespace" .) $name | dig "spec" "replicas" 0 | int }}
+      {{- $shrinks := gt $running (int .Values.config.cluster.replicas) }}
+      {{- if and .Values.config.jetstream.enabled (not .Values.config.cluster.enabled) (gt $running 1) }}
+      {{- fail "a cluster cannot become a single server; back its streams up, and restore them in a new release" }}
       {{- end }}
+      {{- if and $own.backup.location (not $own.backup.schedule) }}
+      {{- fail "natsfleet.backup has a location and no schedule; give deploy/helm/backup.yaml after values.yaml" }}
+      {{- end }}
+      {{- $first := .Values.extraResources | default list | first | default dict }}
+      {{- $is_replaced := not (and (eq (len $first) 1) (contains "natsfleet.job" (toJson $first))) }}
+      {{- if and $is_replaced (or $shrinks $own.backup.schedule $own.prometheusOperator.enabled $own.extraResources) }}
+      {{- fail "your extraResources replace the objects for scaling, backups and scraping; move them to natsfleet.extraResources" }}
       {{- end }}
 
 extraResources:
@@ -126,7 +131,7 @@ extraResources:
           securityContext: {runAsUser: 10001, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
           containers:
             - name: kubectl
-              image: {{ .root.Values.natsfleet.kubectlImage }}
+              image: {{ .root.Values.natsfleet.kubectlImage | replace "registry.k8s.io" (.root.Values.global.image.registry | default "registry.k8s.io") }}
               securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
               resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 128Mi}}
               command: [kubectl, exec, statefulset/{{ .root.Values.statefulSet.name }}, --container=nats, --, sh, -ec]
@@ -164,14 +169,17 @@ extraResources:
 
       {{- with .Values.natsfleet.backup }}
       {{- if .schedule }}
-      {{- $location := required "natsfleet.backup.location must name an S3 bucket, as in s3://backups/nats" .location }}
+      {{- $location := .location }}
+      {{- if not (hasPrefix "s3://" $location) }}
+      {{- fail "natsfleet.backup.location must name an S3 bucket, as in s3://backups/nats" }}
+      {{- end }}
       {{- $_ := required "natsfleet.backup.secretName must name the secret with the passphrase" .secretName }}
       {{- $flags := printf "%s --passphrase-file /var/run/backup/passphrase" (squote $location) }}
       {{- $script := printf "natsfleet backup %s --local --all-accounts" $flags }}
       {{- with .prune }}
       {{- $script = printf "%s\nnatsfleet backup prune %s %s" $script $flags . }}
       {{- end }}
-      {{- $job := dict "root" $ "name" (printf "%s-backup" $set) "script" $script }}
+      {{- $job := dict "root" $ "name" (printf "%s-backup" (trunc 45 $set | trimSuffix "-")) "script" $script }}
       {{- include "natsfleet.access" $job }}
       - apiVersion: batch/v1
         kind: CronJob

@@ -26,7 +26,10 @@ if TYPE_CHECKING:
     from services.monitor.problems.watcher import ProblemWatcher
 
 _CONSOLE_ENDPOINTS: Final = ("page", "link", "login", "logout", "request")
-_LOGIN_REQUIRED: Final = "this monitoring port needs a login; list the address in fleet { console { scrapers } }"
+_LOGIN_REQUIRED: Final = (
+    "this monitoring port needs a login; list the address in fleet { console { scrapers } }, "
+    "or on the node's own host run `natsfleet health --page PATH`"
+)
 
 
 class OnDemand:

@@ -93,7 +93,9 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("node", nargs="?", help="the server_name of the node (default: the local one)")
     parser.add_argument("more_nodes", nargs="*", metavar="node", help="remove: further nodes to remove together")
-    parser.add_argument("--keep", metavar="NODE,...", help="remove: remove all other nodes of these nodes' cluster")
+    parser.add_argument(
+        "--keep", action="append", metavar="NODE,...", help="remove: remove all other nodes of these nodes' cluster"
+    )
     parser.add_argument(
         "--force", action="store_true", help="remove: give up the messages that only nodes that are down have"
     )
@@ -115,7 +117,7 @@ def main(arguments: list[str]) -> int:
 
 def _parse_removal(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Removal:
     nodes = () if options.node is None else (options.node, *options.more_nodes)
-    keep = () if options.keep is None else tuple(options.keep.split(","))
+    keep = () if options.keep is None else tuple(",".join(options.keep).split(","))
     if bool(nodes) == bool(keep):
         parser.error("remove needs either the names of the nodes or --keep")
     if not all((*nodes, *keep)):

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import ssl
+import string
 import urllib.error
 import urllib.request
 from http.client import HTTPException
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from services.shared.files.text import decode_trimmed_lines
 from services.shared.process.command_line import add_json_option, command_parser, print_json
+from services.tools.command import progress
 
 TIMEOUT_S: Final = 12.0
 DEFAULT_URL: Final = "http://127.0.0.1:8222"
@@ -92,7 +94,8 @@ def _read_own_page(path: str) -> Response:
         return Response(0, str(error))
     if (key := next((each for each in node.supervisors if each.monitor_url), None)) is None:
         return Response(0, f"{node.router.server_name} names no monitoring port; it has none, or runs release 1.1.0")
-    return probe(f"{key.monitor_url}/{path.lstrip('/')}", is_own_port=True, token=key.monitor_token)
+    page = quote(path.lstrip("/"), safe=string.punctuation)
+    return probe(f"{key.monitor_url}/{page}", is_own_port=True, token=key.monitor_token)
 
 
 def _read_url(given: str | None, *, ca: str | None) -> Response:
@@ -137,7 +140,8 @@ def main(arguments: list[str]) -> int:
     response = _read_url(options.url, ca=options.ca) if options.page is None else _read_own_page(options.page)
     is_healthy = response.status == 200
     if options.json:
-        print_json({"status": response.status}, error="" if is_healthy else response.text or "no explanation")
+        page = {} if options.page is None else {"page": response.text}
+        print_json({"status": response.status, **page}, error="" if is_healthy else response.text or "no explanation")
     else:
-        print(response.text)
+        progress(response.text)
     return int(not is_healthy)

@@ -32,6 +32,7 @@ class RemovalResult(TypedDict):
 async def remove_nodes(settings: ConnectionSettings, removal: Removal) -> RemovalResult:
     """Run a removal to its end. Raise CommandError if it is refused, or stays blocked."""
     removed, shown, leader_id, unblocked_s = list[str](), "", "", time.monotonic()
+    obstacle = ""
     async with connect(settings) as client:
         while not (status := await _request_step(client, removal, leader_id=leader_id)).is_done:
             if status.refusal:
@@ -39,10 +40,11 @@ async def remove_nodes(settings: ConnectionSettings, removal: Removal) -> Remova
             removed += status.nodes
             if status.text and status.text != shown:
                 progress(shown := status.text)
+            obstacle = obstacle if status.leader_id else status.text if status.is_blocked else ""
             if not status.is_blocked and not status.leader_id:
                 unblocked_s = time.monotonic()
             elif time.monotonic() > unblocked_s + BLOCKED_MAX_S:
-                cause = status.text or "the nodes do not agree on a meta leader"
+                cause = obstacle or "the nodes do not agree on a meta leader"
                 raise CommandError(f"no progress for {BLOCKED_MAX_S:.0f} s: {cause}. Run the same command to resume")
             leader_id = status.leader_id or ("" if status.is_blocked else leader_id)
             await asyncio.sleep(STEP_INTERVAL_S)

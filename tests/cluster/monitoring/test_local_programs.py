@@ -50,6 +50,8 @@ def test_tools_need_no_trust_in_local_programs(fleet):
     for arguments in (["--page", "/varz"], [f"http://127.0.0.1:{server.monitor_port}/varz"]):
         result = run_tool("health", *arguments, NATSFLEET_LOCAL_NODE=str(key["pid"]))
         assert json.loads(result.stdout)["server_name"] == "n1"
+    page = run_tool("health", "--json", "--page", "/connz?user=Ä b", NATSFLEET_LOCAL_NODE=str(key["pid"]))
+    assert json.loads(json.loads(page.stdout)["page"])["connections"] == []
     assert "401" not in run_tool("status", fleet.folder / "n1").stdout.partition("problems")[2]
 
 

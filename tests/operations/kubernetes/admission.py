@@ -132,6 +132,18 @@ def test_helm_lowers_the_replicas_only_after_the_hook_has_succeeded(api):
     assert "nats-scale" not in api.kubectl("get", "jobs,roles,rolebindings,serviceaccounts")
 
 
+def test_cluster_cannot_be_turned_off_under_its_streams(api):
+    run(*build_helm_command("install"), **api.environment)
+    upgrade = build_helm_command("upgrade", "--set=config.cluster.enabled=false")
+    assert "cannot become a single server" in run(*upgrade, fails=True, **api.environment)
+
+
+def test_jobs_follow_the_global_registry_and_fit_a_long_name():
+    objects = render(*BACKUP, "--set=global.image.registry=example.com", f"--set=fullnameOverride={'n' * 52}")
+    [(name, job)] = [(name, each) for (kind, name), each in objects.items() if kind == "CronJob"]
+    assert len(name) <= 52 and '"image": "example.com/kubectl:' in json.dumps(job)
+
+
 def test_values_that_replace_the_hook_work_until_they_lower_the_replicas(api):
     own = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"}}
     flag = f"--set-json=extraResources=[{json.dumps(own)}]"
@@ -150,8 +162,11 @@ def test_values_that_replace_the_hook_work_until_they_lower_the_replicas(api):
         (['--set-json=extraResources=[{"kind": "Secret"}]', *OPERATOR], "move them to natsfleet.extraResources"),
         (BACKUP[:1], "natsfleet.backup.location must name"),
         (OPERATOR[:1], "add --set-file"),
+        ([*BACKUP, "--set=natsfleet.backup.location=backups/nats"], "natsfleet.backup.location must name"),
+        (["--set=natsfleet.backup.location=s3://a/b"], "give deploy/helm/backup.yaml after"),
+        ([BACKUP[0], f"--values={REPOSITORY}/deploy/helm/values.yaml"], "give deploy/helm/backup.yaml after"),
     ],
-    ids=["hook changed", "hook replaced", "backup", "alerts"],
+    ids=["hook changed", "hook replaced", "backup", "alerts", "no bucket", "no backup.yaml", "wrong order"],
 )
 def test_incomplete_values_are_refused(flags, error):
     assert error in run(*build_helm_command("template", *flags), fails=True)
