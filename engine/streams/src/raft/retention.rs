@@ -30,8 +30,8 @@ pub(super) struct Retention {
     moves: BTreeMap<GroupId, RangeInclusive<u64>>,
     /// No further follower is given up before this time, so that the last one's segments are removed first.
     settled_ns: u64,
-    /// That follower, and the others of its group that were given up with it.
-    given_up: Vec<(GroupId, PeerId)>,
+    /// That follower, and the others of its group that were given up with it, each with the index that it retained.
+    given_up: Vec<(GroupId, (u64, PeerId))>,
 }
 
 impl Default for Retention {
@@ -162,8 +162,9 @@ impl<F: WalFiles> MultiRaft<F> {
         };
         let slowest = over_limit.and_then(|(group, cause)| {
             let replica = self.replicas.get(&group)?;
-            let (follower, given_up) = ((group, replica.retained_after()?.1), &self.retention.given_up);
-            // Waiting frees no more disk space once another follower of the same group pins the oldest segment.
+            let (follower, given_up) = ((group, replica.retained_after()?), &self.retention.given_up);
+            // Waiting frees no more disk space once another follower of the same group, or a new copy, pins
+            // the oldest segment.
             let is_next = matches!(cause, GiveUpCause::DiskLimit { .. })
                 && given_up.iter().any(|earlier| earlier.0 == group)
                 && !given_up.contains(&follower)

@@ -276,6 +276,16 @@ fn second_follower_is_given_up_at_once_if_the_first_has_freed_nothing() {
 }
 
 #[test]
+fn disk_limit_holds_for_a_copy_that_begins_right_after_the_last_was_given_up() {
+    let mut wiped = Wiped::new(3, 1, r#"{"name":"S","subjects":["a"],"max_bytes":2097152}"#);
+    limit_store(&mut wiped.cluster, wiped.leader, 3 * MIB);
+    wiped.cluster.worker(wiped.leader).raft.set_catch_up_limit(4 << 10);
+    wiped.cluster.pass_seconds(1);
+    wiped.run_until(|wiped| wiped.cluster.warnings().len() == 8, |wiped| wiped.write(GROUP, 16));
+    assert!(wiped.wal_bytes < 16 * MIB, "{} bytes of WAL", wiped.wal_bytes);
+}
+
+#[test]
 fn secure_delete_in_another_stream_does_not_wait_for_the_copy() {
     let mut wiped = Wiped::new(3, 1, LIMITED);
     wiped.open_other_stream();
