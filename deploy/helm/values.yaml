@@ -177,7 +177,7 @@ extraResources:
       {{- $flags := printf "%s --passphrase-file /var/run/backup/passphrase" (squote $location) }}
       {{- $script := printf "natsfleet backup %s --local --all-accounts" $flags }}
       {{- with .prune }}
-      {{- $script = printf "%s\nnatsfleet backup prune %s %s" $script $flags . }}
+      {{- $script = printf "%s\nnatsfleet backup prune %s %s" $script $flags (toStrings . | join " ") }}
       {{- end }}
       {{- $job := dict "root" $ "name" (printf "%s-backup" (trunc 45 $set | trimSuffix "-")) "script" $script }}
       {{- include "natsfleet.access" $job }}

@@ -13,7 +13,7 @@ from typing import NotRequired, TypedDict
 from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
-from services.shared.process.command_line import add_json_option, command_parser, print_json
+from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
 from services.shared.process.local_nodes import (
     DATA_DIR_VARIABLE,
     find_monitor_token,
@@ -111,7 +111,7 @@ def print_status(arguments: list[str], *, environ: Mapping[str, str]) -> int:
     if options.json:
         print_json({"nodes": [status.summary for status in statuses]}, error=problem)
     else:
-        print(*[line for status in statuses for line in status.lines] or [problem], sep="\n")
+        print_line("\n".join([line for status in statuses for line in status.lines] or [problem]))
     return int(bool(problem))
 
 

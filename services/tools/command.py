@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import os
 import signal
 import sys
 import threading
@@ -13,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from services.shared.client.errors import CommandError
-from services.shared.process.command_line import print_json
+from services.shared.process.command_line import print_json, print_line
 
 INTERRUPTED: Final = 130
 TERMINATED: Final = 143
@@ -22,12 +21,8 @@ TERMINATING: Final = threading.Event()
 
 
 def progress(text: str) -> None:
-    """Print a line and flush it, so that it appears immediately in a pipe. A reader such as `head` may leave early."""
-    try:
-        print(text, flush=True)
-    except BrokenPipeError:
-        with open(os.devnull, "w") as nowhere:
-            os.dup2(nowhere.fileno(), sys.stdout.fileno())
+    """Print a line and flush it, so that it appears immediately in a pipe."""
+    print_line(text)
 
 
 def _terminate(*_: object) -> None:

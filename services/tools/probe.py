@@ -13,8 +13,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from services.shared.files.text import decode_trimmed_lines
-from services.shared.process.command_line import add_json_option, command_parser, print_json
-from services.tools.command import progress
+from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
 
 TIMEOUT_S: Final = 12.0
 DEFAULT_URL: Final = "http://127.0.0.1:8222"
@@ -143,5 +142,5 @@ def main(arguments: list[str]) -> int:
         page = {} if options.page is None else {"page": response.text}
         print_json({"status": response.status, **page}, error="" if is_healthy else response.text or "no explanation")
     else:
-        progress(response.text)
+        print_line(response.text)
     return int(not is_healthy)

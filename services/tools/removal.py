@@ -49,7 +49,7 @@ async def remove_nodes(settings: ConnectionSettings, removal: Removal) -> Remova
             leader_id = status.leader_id or ("" if status.is_blocked else leader_id)
             await asyncio.sleep(STEP_INTERVAL_S)
     if names := ", ".join(removed or removal.nodes):
-        result = f"removed {names}. A removed node joins again if it restarts, so stop it for good"
+        result = f"removed {names}. A removed node joins again if it restarts or reconnects, so stop it for good"
     else:
         result = "no node is left to remove"
     progress(result)

@@ -84,9 +84,9 @@ async def check_return(cluster: JetStreamCluster, returned: Sequence[str]) -> No
     await cluster.wait_ready()
 
 
-async def wait_for_removal_notice(cluster: JetStreamCluster, names: Sequence[str]) -> None:
+async def wait_for_notice(cluster: JetStreamCluster, names: Sequence[str], notice: str) -> None:
     logs = [cluster.servers[name].log_text for name in names]
-    await eventually(lambda: all(REMOVAL_NOTICE in log() for log in logs), within_s=RECOVERY_S, what=REMOVAL_NOTICE)
+    await eventually(lambda: all(notice in log() for log in logs), within_s=RECOVERY_S, what=notice)
 
 
 @pytest.mark.parametrize("kept_running", [True, False], ids=["partitioned", "stopped"])
@@ -103,7 +103,8 @@ async def test_majority_that_returns_after_a_rescue_is_quarantined(tmp_path: Pat
         await publish(cluster, "kept", via="n1")
         networks.heal()
         if kept_running:
-            await wait_for_removal_notice(cluster, lost)
+            # The second node can learn of the recovery before it learns of its removal.
+            await wait_for_notice(cluster, lost, "Restarting JetStream to rejoin the meta group")
         else:
             await cluster.start(*lost)
         await check_return(cluster, lost)
@@ -121,5 +122,5 @@ async def test_removed_node_that_returns_from_a_partition_is_quarantined(tmp_pat
         await operate(cluster, "SERVER.REMOVE", via=survivor, peer=lost)
         await publish(cluster, "kept", via=survivor)
         networks.heal()
-        await wait_for_removal_notice(cluster, [lost])
+        await wait_for_notice(cluster, [lost], REMOVAL_NOTICE)
         await check_return(cluster, [lost])

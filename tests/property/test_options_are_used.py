@@ -56,6 +56,13 @@ USED_DURING_LOAD = {
     "FleetOptions.expected_leafnodes": "acts on monitoring alone: which absence is a problem",
     "FleetOptions.streams": "part of `declarations`",
     "FleetOptions.buckets": "as above",
+    "EdgeOptions.grant": "combined into a site's rights",
+    "EdgeOptions.sites": "as above",
+    "EdgeOptions.streams": "become the declarations of a site and of its hub",
+    "EdgeOptions.buckets": "as above",
+    "SiteStream.site": "as above",
+    "SiteStream.hub": "as above",
+    "SiteStream.origin": "as above",
     "AccountClaims.issued_s": "acts on monitoring alone: when the expiry becomes a problem",
     "Options.tls_from_flags": "refuses a reload",
 }

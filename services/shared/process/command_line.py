@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import shutil
 import sys
 import textwrap
@@ -43,9 +44,18 @@ def add_json_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object, and any progress to stderr")
 
 
+def print_line(text: str) -> None:
+    """Print and flush a line. A reader such as `head` may have left, which is no error."""
+    try:
+        print(text, flush=True)
+    except BrokenPipeError:
+        with open(os.devnull, "w") as nowhere:
+            os.dup2(nowhere.fileno(), sys.stdout.fileno())
+
+
 def print_json(result: Mapping[str, object], *, error: str = "") -> None:
     """Print the result of a command that ran with `--json`."""
-    print(json.dumps({"ok": not error, **({"error": error} if error else {}), **result}), flush=True)
+    print_line(json.dumps({"ok": not error, **({"error": error} if error else {}), **result}))
 
 
 class ProgressBar:
