@@ -19,7 +19,7 @@ from tests.kit.small_disks import small_disk
 
 MIB: Final = 1 << 20
 STREAM_MIB: Final = 5120 if is_long_run() else 96
-STORE: Final = "max_file_store: 20GB" if is_long_run() else "max_file_store: 200MB, max_outstanding_catchup: 256KB"
+STORE: Final = "max_file_store: 20GB" if is_long_run() else "max_file_store: 200MB, max_outstanding_catchup: 64KB"
 """The short run has a WAL that is as small beside its stream as that of the long run, and a copy that can be watched."""
 TIMEOUT_S: Final = 1200 if is_long_run() else 90
 PAYLOAD: Final = os.urandom(16 << 10)
