@@ -79,6 +79,9 @@ natsfleet:
       {{- if and .Values.config.jetstream.enabled (not .Values.config.cluster.enabled) (gt $running 1) }}
       {{- fail "a cluster cannot become a single server; back its streams up, and restore them in a new release" }}
       {{- end }}
+      {{- if gt $running (.Values.statefulSet.merge | default dict | dig "spec" "replicas" $running | int) }}
+      {{- fail "statefulSet.merge would stop nodes that hold replicas; lower config.cluster.replicas instead" }}
+      {{- end }}
       {{- if and $own.backup.location (not $own.backup.schedule) }}
       {{- fail "natsfleet.backup has a location and no schedule; give deploy/helm/backup.yaml after values.yaml" }}
       {{- end }}

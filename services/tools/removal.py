@@ -70,6 +70,8 @@ async def _request_step(client: Client, removal: Removal, *, leader_id: str) -> 
                 f"no response through {client.servers} ({error}); connect to a JetStream node as a user of the "
                 "system account, or run the command beside one"
             ) from None
+        if not leader_id and client.info.server_id and not client.info.jetstream:
+            raise CommandError("this node has no JetStream; run the command beside one that has") from None
         return RemovalStatus(text=f"waiting for a response from JetStream ({error})", is_blocked=True)
     if response.data is not None:
         return response.data

@@ -143,3 +143,10 @@ async def test_dead_node_is_removed_without_a_spare_one(tmp_path):
 )
 async def test_arguments_are_checked(tmp_path, arguments, error):
     assert error in (await Tool("natsfleet", home=tmp_path).run("admin", *arguments, fails=True)).text
+
+
+async def test_node_without_jetstream_refuses_at_once(fleet):
+    fleet.start("n1", "")
+    fleet["n1"].wait_ready()
+    tool = Tool("natsfleet", home=fleet.folder, environment={"NATSFLEET_LOCAL_NODE": str(fleet["n1"].pid)})
+    assert "has no JetStream" in (await tool.run("admin", "remove", "n1", fails=True)).text

@@ -29,7 +29,9 @@ KINDS: Final[Mapping[str, Kind]] = {
     ),
     "NodeMissing": Kind("critical", f"Check the node's process, log and network. {_SCALE_BACK} {_REMOVE}"),
     "StreamQuorumLost": Kind(
-        "critical", f"Start the missing nodes. Until then, the stream takes no messages. {_SCALE_BACK} {_REMOVE}"
+        "critical",
+        f"Start the missing nodes. Until then, the stream takes no messages. {_SCALE_BACK} {_REMOVE} "
+        "Delete or restore a stream whose nodes have all been removed.",
     ),
     "MessagesLost": Kind("critical", "Check the disks. The stream's info lists the lost sequences."),
     "QuorumRecovered": Kind("critical", "Check whether the newest messages are missing, and publish them again."),

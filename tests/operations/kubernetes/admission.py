@@ -136,6 +136,8 @@ def test_cluster_cannot_be_turned_off_under_its_streams(api):
     run(*build_helm_command("install"), **api.environment)
     upgrade = build_helm_command("upgrade", "--set=config.cluster.enabled=false")
     assert "cannot become a single server" in run(*upgrade, fails=True, **api.environment)
+    upgrade = build_helm_command("upgrade", "--set=statefulSet.merge.spec.replicas=2")
+    assert "lower config.cluster.replicas instead" in run(*upgrade, fails=True, **api.environment)
 
 
 def test_jobs_follow_the_global_registry_and_fit_a_long_name():
