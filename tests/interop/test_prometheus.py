@@ -212,8 +212,9 @@ scrape_configs:
 
         async def call_api(endpoint: str, **parameters: str) -> Any:
             async with httpx.AsyncClient() as client:
-                response = (await client.get(f"http://{address[1]}/api/v1/{endpoint}", params=parameters)).json()
-            return response.get("data", {"result": []})
+                response = await client.get(f"http://{address[1]}/api/v1/{endpoint}", params=parameters)
+            # Prometheus listens before it has opened its database, and answers in plain text until then.
+            return ({} if response.status_code == 503 else response.json()).get("data", {"result": []})
 
         yield call_api
 

@@ -128,4 +128,8 @@ async def test_reply_of_an_import_reaches_a_listener_in_another_cluster(fleet: D
         fleet.start(name, ACCOUNTS + f'gateway {{ name: {name}, listen: "{address}", gateways: [{urls}] }}')
     async with AsyncExitStack() as stack:
         requester, listener = [await log_in(stack, fleet, name, "app") for name in addresses]
+        # The response travels on west's own gateway connection, which may be the later of the two.
+        await wait_for_delivery(
+            await log_in(stack, fleet, "west", "app"), await log_in(stack, fleet, "east", "app"), "back"
+        )
         await expect_reply(requester, await log_in(stack, fleet, "west", "shared"), listener)
