@@ -1,5 +1,6 @@
 """Address families and error messages of listening sockets."""
 
+import ipaddress
 import os
 import socket
 import threading
@@ -32,10 +33,12 @@ def test_wildcard_is_dual_stack(host: str) -> None:
 @pytest.mark.parametrize(("host", "other"), [("127.0.0.1", "::1"), ("::1", "127.0.0.1"), ("localhost", "::1")])
 def test_specific_address_binds_one_family(host: str, other: str) -> None:
     listener = listen_on(host)
-    assert connects(listener.bound_host, listener.port)
-    assert not connects(other, listener.port)
-    assert not os.get_blocking(listener.fd)
-    os.close(listener.fd)
+    # Another test's server may have the same port on the other address, so a connection to that address proves nothing.
+    with socket.socket(fileno=listener.fd) as listening:
+        assert not os.get_blocking(listener.fd)
+        assert listening.getsockname()[0] == listener.bound_host != other
+        assert ipaddress.ip_address(listener.bound_host).is_loopback
+        assert connects(listener.bound_host, listener.port)
 
 
 def test_port_in_use_error() -> None:
