@@ -122,6 +122,8 @@ class Case:
     # The name of a workload in `bench.jetstream`, or empty if `load` describes the case.
     workload: str = ""
     disk_limit: DiskLimit | None = None
+    # natsfleet stamps each message with its publisher, which nats-server cannot do.
+    is_stamped: bool = False
 
     @property
     def replicas(self) -> int:
@@ -170,6 +172,7 @@ def all_cases() -> tuple[Case, ...]:
     storm, startup = Case(name="storm", kind="storm"), Case(name="startup", kind="startup")
     return (
         *flows,
+        *stamped,
         *requests,
         idle,
         storm,

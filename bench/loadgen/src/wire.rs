@@ -71,6 +71,8 @@ impl Verb {
 /// misalignment immediately. One payload per read is compared in full, and all other control lines are parsed.
 pub struct FrameWalker {
     verb: [u8; 4],
+    /// The start of the last frame: the verb, or `HMSG` if the server has added headers.
+    frame_start: [u8; 4],
     subject_prefix: Vec<u8>,
     payload: Vec<u8>,
     stride: usize,
@@ -91,6 +93,7 @@ impl FrameWalker {
     pub fn new(verb: Verb, subject_prefix: &str, size: usize) -> Self {
         FrameWalker {
             verb: verb.bytes(),
+            frame_start: verb.bytes(),
             subject_prefix: subject_prefix.as_bytes().to_vec(),
             payload: payload(size),
             stride: 0,
@@ -152,7 +155,7 @@ impl FrameWalker {
         let mut frames = data.chunks_exact(stride);
         let mut passed = 0;
         for frame in &mut frames {
-            if frame[..4] != self.verb || frame[stride - 2..] != *b"\r\n" {
+            if frame[..4] != self.frame_start || frame[stride - 2..] != *b"\r\n" {
                 break;
             }
             passed += 1;
@@ -166,7 +169,7 @@ impl FrameWalker {
             return Ok(());
         }
         let frame = &data[..self.stride];
-        if frame[..4] != self.verb {
+        if frame[..4] != self.frame_start {
             return Ok(());
         }
         let tail = self.stride - 2 - self.payload.len();
@@ -185,7 +188,7 @@ impl FrameWalker {
     }
 
     fn control_line(&mut self, line: &[u8]) -> Result<()> {
-        if line.starts_with(&self.verb) {
+        if line.strip_prefix(b"H").unwrap_or(line).starts_with(&self.verb) {
             return self.begin_message(line);
         }
         match line {
@@ -210,13 +213,16 @@ impl FrameWalker {
     }
 
     fn begin_message(&mut self, line: &[u8]) -> Result<()> {
-        let subject = &line[self.verb.len()..];
-        let size = line
+        let has_headers = line[0] == b'H';
+        let subject = &line[self.verb.len() + usize::from(has_headers)..];
+        let mut sizes = line
             .strip_suffix(b"\r\n")
-            .and_then(|line| line.rsplit(|byte| *byte == b' ').next())
-            .and_then(|digits| std::str::from_utf8(digits).ok())
-            .and_then(|digits| digits.parse::<usize>().ok());
-        if size != Some(self.payload.len()) || !subject.starts_with(&self.subject_prefix) {
+            .unwrap_or_default()
+            .rsplit(|byte| *byte == b' ')
+            .map_while(|digits| std::str::from_utf8(digits).ok()?.parse::<usize>().ok());
+        let size = sizes.next();
+        let header_bytes = if has_headers { sizes.next().unwrap_or(0) } else { 0 };
+        if size != Some(header_bytes + self.payload.len()) || !subject.starts_with(&self.subject_prefix) {
             return Err(Failure::Protocol(format!(
                 "message line {:?}, expected subject {}... and {} bytes",
                 String::from_utf8_lossy(line),
@@ -224,7 +230,8 @@ impl FrameWalker {
                 self.payload.len()
             )));
         }
-        self.missing = self.payload.len() + 2;
+        self.frame_start.copy_from_slice(&line[..4]);
+        self.missing = header_bytes + self.payload.len() + 2;
         self.stride = line.len() + self.missing;
         Ok(())
     }
@@ -289,6 +296,15 @@ mod tests {
         let mut walker = FrameWalker::new(Verb::Msg, "bench.", 16);
         walker.feed(&good).unwrap();
         assert!(matches!(walker.feed(&bad), Err(Failure::Protocol(_))));
+    }
+
+    #[test]
+    fn messages_with_headers_are_counted_and_compared() {
+        let frame = |payload: &str| format!("HMSG bench.a 1 18 20\r\nNATS/1.0\r\nA: b\r\n\r\n{payload}\r\n");
+        let mut walker = FrameWalker::new(Verb::Msg, "bench.", 2);
+        walker.feed(frame("ab").repeat(3).as_bytes()).unwrap();
+        assert_eq!(walker.messages, 3);
+        assert!(walker.feed(frame("xx").as_bytes()).is_err());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::convert::{class, fields, instance, unknown_variant, variant, Converte
 use crate::interface::*;
 
 impl FromPy for handover::Admission {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, claims, mqtt, rate_limits })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, claims, mqtt, rate_limits, publisher })) }
 }
 impl FromPy for handover::LeafnodeInfo {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated, site })) }
@@ -21,7 +21,7 @@ impl FromPy for handover::OriginSupport {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { clustered, on_unsubscribe, unclustered })) }
 }
 impl FromPy for handover::RemoteServer {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, traces, identifies_requesters, metadata })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, traces, identifies_requesters, metadata, verifies_stamps })) }
 }
 impl FromPy for handover::RouteAccounts {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(match variant(value)?.to_str()? {
@@ -74,6 +74,9 @@ impl FromPy for handover::WsOptions {
 }
 impl FromPy for handover::ListenerConfig {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { number, initial_admission, info, nonce })) }
+}
+impl FromPy for rule_specs::StampedAccount {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { account, prefix })) }
 }
 impl FromPy for rule_specs::TraceDestination {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { subject, sampling })) }

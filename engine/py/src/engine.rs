@@ -16,7 +16,7 @@ use crate::interface::events::Event;
 use crate::interface::handover::{
     Admission, ListenerConfig, RateLimit, RateReports, Settings, TimeoutOverrides, WsOptions,
 };
-use crate::interface::rule_specs::TraceDestination;
+use crate::interface::rule_specs::{StampedAccount, TraceDestination};
 use crate::interface::views::{
     AccountView, ConnectionView, GatewayAccountView, InterestReport, PendingRequestView, PublishOutcome,
     SubscriptionPage, SubscriptionView, Totals,
@@ -148,6 +148,11 @@ impl ForwardingEngine {
     /// Replaces the set of accounts that restrict stream reads.
     fn set_restricted_accounts(&self, accounts: Vec<u32>) {
         self.submit(move |engine, _| engine.set_restricted_accounts(accounts));
+    }
+
+    /// Replaces the set of accounts whose messages are stamped with their publisher.
+    fn set_stamped_accounts(&self, accounts: In<Vec<StampedAccount>>) {
+        self.submit(move |engine, _| engine.set_stamped_accounts(accounts.0));
     }
 
     /// Describes this node for the identity of JetStream API clients.

@@ -19,7 +19,7 @@ pub mod handover {
 
 /// The permissions, mappings and imports that the engine compiles, and other settings of an account.
 pub mod rule_specs {
-    pub use natsfleet_core::engine::TraceDestination;
+    pub use natsfleet_core::engine::{StampedAccount, TraceDestination};
     pub use natsfleet_core::imports::{LatencySpec, ResponseType, Sampling, ServiceImportSpec, StreamImportSpec};
     pub use natsfleet_core::subjects::mapping::{DestinationSpec, MappingSpec};
     pub use natsfleet_core::subjects::permissions::{PermissionsSpec, ResponseSpec};

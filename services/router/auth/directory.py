@@ -124,6 +124,11 @@ class User(Struct, frozen=True, kw_only=True):
 
     __repr__ = repr_without("secret")
 
+    @property
+    def is_synthetic(self) -> bool:
+        """Whether the server has made this user up, for the clients that give no credentials."""
+        return self.kind is UserKind.PASSWORD and self.name == f"nats-{self.secret}"
+
     def allows(self, connection_type: ConnectionType) -> bool:
         """Return whether the user may use this connection type."""
         return not self.connection_types or connection_type in self.connection_types

@@ -128,7 +128,9 @@ class EngineGatewayTransport:
             payload_max=self._payload_max,
             subs_max=ROUTE_INTEREST_MAX,
             ping_interval_ns=self._ping_interval_ns,
-            remote=RemoteServer(info.server_name, info.traces, info.identifies_requesters),
+            remote=RemoteServer(
+                info.server_name, info.traces, info.identifies_requesters, verifies_stamps=info.verifies_stamps
+            ),
             auth_timeout_ns=None,
             timeouts=self._timeouts,
             kind="gateway_out" if connection.outbound else "gateway_in",

@@ -19,7 +19,7 @@ from services.router.config.advertise import advertised_address, connect_urls, l
 from services.router.config.tracing import traces_by_account
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info import InfoTemplate, ServerInfo
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_accounts
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_accounts, stamped_accounts
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
 from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
 from services.shared.config.options.listeners import MqttOptions
@@ -81,6 +81,7 @@ def with_account_changes(
         imports=_updated(dict(config.imports), names, compiled.imports),
         traces=_updated(dict(config.traces), names, compiled.traces),
         restricted_accounts=config.restricted_accounts.difference(names) | compiled.restricted_accounts,
+        stamped_accounts=config.stamped_accounts.difference(names) | compiled.stamped_accounts,
     )
 
 
@@ -170,6 +171,7 @@ def compile_router_config_in_steps(
         imports=(yield from imports_by_account(options)),
         traces=traces_by_account(options),
         restricted_accounts=restricted_accounts(options),
+        stamped_accounts=stamped_accounts(options),
         server_name=identity.server_name,
     )
 

@@ -1,16 +1,17 @@
-"""Install what the engine needs for account message traces and for the identity of JetStream API clients."""
+"""Install what the engine needs for account message traces and for the identity of publishers and API clients."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 from services.router.auth.directory import ListenerKind
+from services.router.auth.stamp import encode_account
 from services.router.connections.connect_handler import RouterConfig
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.accounts import AccountTrace
 from services.shared.config.options.node import Options
 from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.rule_specs import TraceDestination
+from services.shared.engine.rule_specs import StampedAccount, TraceDestination
 
 
 def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:
@@ -21,7 +22,7 @@ def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:
 def install_tracing(
     engine: ForwardingEngine, numbers: AccountNumbers, config: RouterConfig, *, before: Mapping[str, AccountTrace]
 ) -> None:
-    """Install the node's names, the accounts that restrict reads, and the trace destinations that changed.
+    """Install the node's names, the accounts that restrict reads or stamp, and the trace destinations that changed.
 
     The accounts must already be installed.
     """
@@ -32,6 +33,9 @@ def install_tracing(
         system_account=None if system is None else numbers.number(system),
     )
     engine.set_restricted_accounts([numbers.number(name) for name in config.restricted_accounts])
+    engine.set_stamped_accounts(
+        [StampedAccount(numbers.number(name), encode_account(name)) for name in config.stamped_accounts]
+    )
     for name in before.keys() | config.traces.keys():
         if (trace := config.traces.get(name)) != before.get(name):
             destination = None if trace is None else TraceDestination(trace.destination.encode(), trace.sampling)

@@ -27,6 +27,7 @@ from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.auth.errors import MalformedConnectError
 from services.router.auth.logins import Login, Logins
 from services.router.auth.result import REDACTED, Authorized, Delegate, Rejected, UserIdentity
+from services.router.auth.stamp import encode_login
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.connections.client_details import describe_client
 from services.router.connections.counts import ConnectionCounts
@@ -71,6 +72,7 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
     server_name: str
     traces: Mapping[str, AccountTrace]
     restricted_accounts: frozenset[str] = frozenset()
+    stamped_accounts: frozenset[str] = frozenset()
 
     def client_info(self, client: PendingClient, *, account: str, user: str) -> tuple[bytes, bytes, bytes] | None:
         """Return the client info shared with imported services, or None if no import has `share` set."""
@@ -331,6 +333,7 @@ class ConnectHandler:
             auth_timeout_ns=None,
             mqtt=client.listener is ListenerKind.MQTT,
             rate_limits=rate_limits(authorized),
+            publisher=encode_login(authorized),
             client_info=config.client_info(
                 replace(client, connect_options=connect_options), account=account.name, user=authorized.identity.user_id
             ),

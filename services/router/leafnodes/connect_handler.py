@@ -19,6 +19,7 @@ from services.router.auth.errors import MalformedConnectError
 from services.router.auth.logins import Login
 from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, ConnectionLimits, Rejected
+from services.router.auth.stamp import VIA_LEAFNODE, encode_login, encode_site
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.duplicates import Duplicates
@@ -377,7 +378,14 @@ class LeafConnectHandler:
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
             leaf=LeafnodeInfo(peer.cluster.encode(), peer.isolated),
-            remote=RemoteServer(peer.remote_name, info.traces, metadata=peer.metadata.encode()),
+            # A server that dials in can claim to be a hub, so only the one that this server has dialed is believed.
+            remote=RemoteServer(
+                peer.remote_name,
+                info.traces,
+                metadata=peer.metadata.encode(),
+                verifies_stamps=peer.spoke and info.verifies_stamps,
+            ),
+            publisher=VIA_LEAFNODE,
         )
 
     def remove(self, cid: int) -> PendingLeaf | None:
@@ -501,6 +509,7 @@ class LeafConnectHandler:
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
             rate_limits=rate_limits(authorized),
+            publisher=encode_login(authorized) + VIA_LEAFNODE if site is None else encode_site(site.name),
             first_pong_info=info,
             system=account.is_system,
             auth_timeout_ns=None,

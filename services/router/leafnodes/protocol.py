@@ -50,6 +50,7 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     permissions: Permissions | None
     traces: bool = False
     is_natsfleet: bool = False
+    verifies_stamps: bool = False
     lame_duck: bool = False
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
@@ -117,6 +118,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         permissions=_parse_permissions(values),
         traces=reader.integer("proto") >= TRACING_PROTOCOL,
         is_natsfleet=reader.string("go").startswith(PRODUCT),
+        verifies_stamps=reader.boolean("verifies_stamps"),
         lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
         takes_status=reader.boolean("takes_status"),
@@ -250,6 +252,7 @@ def _encode_info(server: LocalServerInfo, *, cluster: str, client_id: int, value
             **values,
             "api_lvl": server.api_level,
             "info_on_connect": True,
+            "verifies_stamps": True,
             # An empty list is encoded. Without the field, older nats-servers report that they have dialed the wrong port.
             "leafnode_urls": list(server.urls),
         },

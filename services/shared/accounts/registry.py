@@ -14,8 +14,9 @@ if TYPE_CHECKING:
 
 GLOBAL_ACCOUNT: Final = "$G"
 SYSTEM_ACCOUNT: Final = "$SYS"
-ACCOUNT_TAG: Final = "natsfleet:restrict-reads"
-"""Opts in a JWT account. `nsc` writes tags in lower case."""
+# These opt in a JWT account. `nsc` writes tags in lower case.
+RESTRICT_READS_TAG: Final = "natsfleet:restrict-reads"
+STAMP_PUBLISHERS_TAG: Final = "natsfleet:stamp-publishers"
 
 
 def system_account(options: Options) -> str | None:
@@ -74,10 +75,18 @@ class AccountNumbers:
 
 def restricted_accounts(options: Options) -> frozenset[str]:
     """Return the known accounts that are listed in `fleet { restrict_reads }` or have the tag."""
+    return _select_accounts(options, options.fleet.restrict_reads, RESTRICT_READS_TAG)
+
+
+def stamped_accounts(options: Options) -> frozenset[str]:
+    """Return the known accounts that are listed in `fleet { stamp_publishers }` or have the tag."""
+    return _select_accounts(options, options.fleet.stamp_publishers, STAMP_PUBLISHERS_TAG) - {system_account(options)}
+
+
+def _select_accounts(options: Options, listed: frozenset[str], tag: str) -> frozenset[str]:
     tagged = frozenset(
         account.name
         for account in options.accounts
-        if account.claims is not None and ACCOUNT_TAG in map(str.lower, account.claims.tags)
+        if account.claims is not None and tag in map(str.lower, account.claims.tags)
     )
-    listed = options.fleet.restrict_reads
     return tagged | listed.intersection(account_names(options)) if listed else tagged

@@ -49,7 +49,8 @@ def validate_options(options: Options) -> None:
         raise ValidationError("fleet account_server needs an operator and a resolver of type full")
     _check_no_auth_user(options.no_auth_user, options)
     _check_system_account(options)
-    _check_restricted_accounts(options)
+    _check_account_names(options, "restrict_reads", options.fleet.restrict_reads)
+    _check_stamped_accounts(options)
     if options.fleet.edge is not None and not options.operators.enabled:
         _check_edge_account(options.fleet.edge.account, options)
     if options.websocket is not None and options.websocket.port:
@@ -176,16 +177,25 @@ def _check_system_account(options: Options) -> None:
         raise ValidationError("error resolving system account: account missing")
 
 
-def _check_restricted_accounts(options: Options) -> None:
+def _check_stamped_accounts(options: Options) -> None:
+    names = options.fleet.stamp_publishers
+    _check_account_names(options, "stamp_publishers", names)
+    if options.system_account in names:
+        raise ValidationError("fleet stamp_publishers cannot name the system account")
+    if names and options.no_header_support:
+        raise ValidationError("fleet stamp_publishers needs headers, which no_header_support turns off")
+
+
+def _check_account_names(options: Options, option: str, names: frozenset[str]) -> None:
     """Reject a misspelled name, which would leave the account unprotected."""
-    if not options.fleet.restrict_reads:
+    if not names:
         return
     known = {_GLOBAL_ACCOUNT, *(account.name for account in options.accounts)}
-    for name in sorted(options.fleet.restrict_reads - known):
+    for name in sorted(names - known):
         if not options.operators.enabled:
-            raise ValidationError(f"fleet restrict_reads names the unknown account {quote(name)}")
+            raise ValidationError(f"fleet {option} names the unknown account {quote(name)}")
         if not is_public(name, KeyKind.ACCOUNT):
-            raise ValidationError(f"fleet restrict_reads needs public account keys in operator mode, got {quote(name)}")
+            raise ValidationError(f"fleet {option} needs public account keys in operator mode, got {quote(name)}")
 
 
 def _check_listener_auth(name: str, block: WebsocketOptions | MqttOptions, options: Options) -> None:

@@ -100,6 +100,8 @@ class RemoteServer(Struct, frozen=True):
     """It identifies the clients of JetStream API requests, and keeps them from doing so themselves."""
     metadata: bytes = b""
     """For a leafnode, metadata in the format of a client's."""
+    verifies_stamps: bool = False
+    """It removes the stamps of its own untrusted input, and this server believes those that it sends."""
 
 
 class LeafnodeInfo(Struct, frozen=True):
@@ -196,6 +198,8 @@ class Admission(Struct, frozen=True):
     """The client speaks MQTT."""
     rate_limits: Sequence[RateLimit] = ()
     """The limits on what the peer publishes."""
+    publisher: bytes = b""
+    """For a client or leafnode, the end of its stamp, such as `&user=till7`."""
 
 
 class RateReports(Struct, frozen=True):

@@ -28,6 +28,7 @@ from services.shared.engine.rule_specs import (
     MappingSpec,
     PermissionsSpec,
     ServiceImportSpec,
+    StampedAccount,
     StreamImportSpec,
     TraceDestination,
 )
@@ -159,6 +160,8 @@ class ForwardingEngine:
         """Sets where an account traces the messages that have a sampled `traceparent`."""
     def set_restricted_accounts(self, accounts: Sequence[int]) -> None:
         """Replaces the set of accounts that restrict stream reads."""
+    def set_stamped_accounts(self, accounts: Sequence[StampedAccount]) -> None:
+        """Replaces the set of accounts whose messages are stamped with their publisher."""
     def set_local_server(self, name: str, cluster: str, system_account: int | None) -> None:
         """Describes this node for the identity of JetStream API clients."""
     def install_account(self, number: int, mappings: Mappings | None = ...) -> None:

@@ -9,6 +9,15 @@ from typing import Literal, TypeAlias
 from msgspec import Struct
 
 
+class StampedAccount(Struct, frozen=True):
+    """An account whose messages are stamped."""
+
+    account: int
+    """ID of an installed account."""
+    prefix: bytes
+    """The start of each stamp, such as `account=SHOP`."""
+
+
 class TraceDestination(Struct, frozen=True):
     """Where an account traces messages that have a sampled `traceparent`."""
 

@@ -31,6 +31,8 @@ pub struct Account {
     pub(crate) trace: Option<TraceDestination>,
     /// Stream reads obey the reader's subscribe permissions.
     pub(crate) restricts_reads: bool,
+    /// The start of the stamp, if messages get one.
+    pub(crate) stamp_prefix: Option<Box<[u8]>>,
     pub(crate) traffic: Traffic,
     pub(crate) server_traffic: ServerTraffic,
     pub(crate) conns: u32,
@@ -59,6 +61,7 @@ impl Account {
             importers: None,
             trace: None,
             restricts_reads: false,
+            stamp_prefix: None,
             traffic: Traffic::default(),
             server_traffic: ServerTraffic::default(),
             conns: 0,

@@ -41,6 +41,8 @@ pub struct RemoteServer {
     pub identifies_requesters: bool,
     /// For a leafnode, metadata in the format of a client's.
     pub metadata: Box<[u8]>,
+    /// It removes the stamps of its own untrusted input, and this server believes those that it sends.
+    pub verifies_stamps: bool,
 }
 
 /// The remote server of a leafnode connection.
@@ -126,6 +128,8 @@ pub struct Admission {
     pub mqtt: bool,
     /// The limits on what the peer publishes.
     pub rate_limits: Vec<RateLimit>,
+    /// For a client or leafnode, the end of its stamp, such as `&user=till7`.
+    pub publisher: Box<[u8]>,
 }
 
 impl Default for Admission {
@@ -159,6 +163,7 @@ impl Default for Admission {
             claims: false,
             mqtt: false,
             rate_limits: Vec::new(),
+            publisher: Box::default(),
         }
     }
 }

@@ -3,8 +3,10 @@
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
+use crate::accounts::Account;
 use crate::connections::Conn;
 use crate::monitoring::TracedConn;
+use crate::protocol::publisher_header::Stamp;
 use crate::protocol::ConnKind;
 
 /// Metadata keys, each with its name in the `client` object of an advisory.
@@ -37,6 +39,20 @@ impl Conn {
     pub(crate) fn identifies_requesters(&self) -> bool {
         let is_trusted = self.admission.remote.as_ref().is_some_and(|remote| remote.identifies_requesters);
         self.kind.is_role_link() || (is_trusted && self.admission.options.headers && !self.is_enrolled_site())
+    }
+
+    /// Whether the stamps in this server's or role's messages are kept.
+    #[inline]
+    pub(crate) fn verifies_stamps(&self) -> bool {
+        self.kind.is_role_link() || self.admission.remote.as_ref().is_some_and(|remote| remote.verifies_stamps)
+    }
+
+    /// Returns the stamp for its messages, if they get one. `account` is the connection's own.
+    #[inline]
+    pub(crate) fn stamp<'a>(&'a self, account: &'a Account) -> Option<Stamp<'a>> {
+        let prefix = account.stamp_prefix.as_deref()?;
+        let is_publisher = self.kind == ConnKind::Client || (self.kind.is_leaf() && !self.verifies_stamps());
+        is_publisher.then_some(Stamp { account: prefix, login: &self.admission.publisher })
     }
 
     pub(crate) fn traced(&self, error: &str) -> TracedConn {

@@ -7,6 +7,7 @@
 //! them is closed; a denied message from a hub is only dropped. [Enrolled sites](super::sites) have stricter rules.
 
 use crate::cluster::LOOP_PREFIX;
+use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
 use crate::protocol::errors::CloseReason;
@@ -92,10 +93,25 @@ impl Engine {
         account.server_traffic.count_received(from_kind, bytes);
     }
 
-    /// Maps and delivers a permitted message. `is_site_response` says that an enrolled site has sent it under another
+    /// Stamps, maps and delivers a permitted message. `is_site_response` says that an enrolled site has sent it under another
     /// subject, because it responds to a request.
     #[inline]
     pub(super) fn deliver_from_leafnode(
+        &mut self,
+        slot: u32,
+        p: &RoutedMessage<'_>,
+        is_site_response: bool,
+        buffer: &[u8],
+        now_ns: u64,
+    ) {
+        if self.stamp_of(slot).is_none() && self.conns.get(slot).is_none_or(|conn| !has_unverified_stamp(conn, p)) {
+            return self.map_and_deliver(slot, p, is_site_response, buffer, now_ns);
+        }
+        self.with_restamped(slot, p, |engine, p| engine.map_and_deliver(slot, p, is_site_response, buffer, now_ns))
+    }
+
+    #[inline]
+    fn map_and_deliver(
         &mut self,
         slot: u32,
         p: &RoutedMessage<'_>,

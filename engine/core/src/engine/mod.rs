@@ -37,6 +37,7 @@ mod restricted_reads;
 mod server_input;
 mod service_imports;
 mod sites;
+mod stamps;
 mod streams;
 mod subscribe;
 mod timers;
@@ -58,6 +59,7 @@ pub use api_requests::LocalServer;
 pub use client_input::FeedResult;
 pub use monitoring::ObjectCounts;
 pub use rate_limits::RateReports;
+pub use stamps::StampedAccount;
 
 /// The sans-IO state machine that parses input, routes messages and queues output.
 #[derive(Debug)]
@@ -95,9 +97,12 @@ pub struct Engine {
     server: LocalServer,
     requesters: RequesterCache,
     reads: RestrictedReads,
+    stamps: stamps::Stamps,
     publishers: crate::monitoring::PublisherWatches,
     /// Reused to normalize the tail of a publish.
     scratch: Vec<u8>,
+    /// Reused for a publish that the engine builds itself.
+    frame: Vec<u8>,
     /// Reused for the control line of a consumer delivery.
     line: Vec<u8>,
 }
@@ -133,8 +138,10 @@ impl Engine {
             server: LocalServer::default(),
             requesters: RequesterCache::default(),
             reads: RestrictedReads::default(),
+            stamps: Default::default(),
             publishers: Default::default(),
             scratch: Vec::new(),
+            frame: Vec::new(),
             line: Vec::new(),
         }
     }

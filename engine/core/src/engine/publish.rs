@@ -6,9 +6,11 @@
 use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::monitoring::{RefusalCause, Violation};
-use crate::mqtt::headers::requested_qos;
+use crate::mqtt::headers::{push_number, requested_qos};
+use crate::mqtt::session::Parts;
 use crate::protocol::claim::may_have_marks;
 use crate::protocol::client::Publish;
+use crate::protocol::publisher_header::may_have_stamp;
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
 use crate::routing::{Dispatcher, FanOut};
@@ -16,10 +18,12 @@ use crate::subjects::mapping::Mapped;
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
 
+/// The frame buffer is shrunk to this capacity after a large message.
+const FRAME_RETAINED_BYTES: usize = 256 << 10;
+
 impl Engine {
     pub(super) fn publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let options = conn.admission.options;
         let bytes = p.body.len() as u64;
         let counted = u64::from(conn.kind != ConnKind::Link);
         let bytes = bytes * counted;
@@ -39,6 +43,19 @@ impl Engine {
         if let Some(qos) = headers.and_then(requested_qos).filter(|_| conn.kind == ConnKind::Client) {
             return self.publish_with_qos(slot, p, qos, now_ns);
         }
+        if conn.stamp(account).is_some() || headers.is_some_and(may_have_stamp) {
+            return self.publish_restamped(slot, p, now_ns);
+        }
+        self.route_publish(slot, p, buffer, now_ns)
+    }
+
+    /// Traces, maps and delivers a client's message whose headers are final.
+    #[inline(always)]
+    pub(super) fn route_publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let Some(account) = self.accounts.get(conn.admission.account) else { return };
+        let options = conn.admission.options;
+        let headers = p.header_bytes.and_then(|bytes| p.body.get(..bytes));
         let trace = headers.and_then(TraceHeaders::scan);
         let samples = || account.trace.is_some() || self.conns.settings().trace_export > 0;
         if let Some(headers) = trace.filter(|headers| headers.destination.is_some() || headers.ambiguous || samples()) {
@@ -290,6 +307,39 @@ impl Engine {
         let frame = [b"HMSG ", reply, b" ", &sub.sid, sizes.as_bytes(), headers, payload, b"\r\n"].concat();
         self.conns.send(slot, &frame);
         true
+    }
+
+    /// Calls `publish` with a message in the form that the NATS parser produces.
+    #[inline]
+    pub(super) fn with_frame<T>(
+        &mut self,
+        message: Parts<'_>,
+        reply: &[u8],
+        publish: impl FnOnce(&mut Self, &Publish<'_>) -> T,
+    ) -> T {
+        let mut frame = std::mem::take(&mut self.frame);
+        frame.clear();
+        if !reply.is_empty() {
+            frame.extend_from_slice(reply);
+            frame.push(b' ');
+        }
+        let (sizes_at, header_bytes) = (frame.len(), Some(message.headers.len()).filter(|&bytes| bytes > 0));
+        if let Some(bytes) = header_bytes {
+            push_number(&mut frame, bytes as u64);
+            frame.push(b' ');
+        }
+        push_number(&mut frame, (message.headers.len() + message.payload.len()) as u64);
+        let sizes_end = frame.len();
+        for part in [b"\r\n", message.headers, message.payload, b"\r\n"] {
+            frame.extend_from_slice(part);
+        }
+        let sizes = frame.get(sizes_at..sizes_end).unwrap_or(&[]);
+        let body = frame.get(sizes_end + 2..frame.len() - 2).unwrap_or(&[]);
+        let result =
+            publish(self, &Publish { subject: message.subject, reply, header_bytes, sizes, body, tail: Some(&frame) });
+        frame.shrink_to(FRAME_RETAINED_BYTES);
+        self.frame = frame;
+        result
     }
 
     /// Publishes a message from the control plane. The first `header_bytes` of `body` are the header block.

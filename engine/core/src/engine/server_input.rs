@@ -2,6 +2,7 @@
 
 use crate::engine::client_input::FeedResult;
 use crate::engine::rate_limits::is_exempt;
+use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::tracing::may_be_traced;
 use crate::engine::Engine;
 use crate::monitoring::Event;
@@ -87,20 +88,12 @@ impl Engine {
         match frame {
             _ if kind == ConnKind::Raft => self.handle_raft_frame(slot, frame, now_ns),
             Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
-            Frame::Message(message) => {
-                match kind {
-                    _ if conn.is_enrolled_site() => self.publish_from_site(slot, &message, buffer, now_ns),
-                    _ if may_be_traced(conn, &message) => {
-                        self.publish_traced_from_server(slot, &message, buffer, now_ns)
-                    }
-                    _ if leaf => self.publish_from_leafnode(slot, &message, buffer, now_ns),
-                    ConnKind::JetStream => self.publish_stream_output(slot, &message, buffer, now_ns),
-                    _ => drop(self.publish_routed(slot, &message, buffer, now_ns)),
-                }
-                if self.conns.has_blocked_deliveries() {
-                    self.hold_destination(slot, &message, now_ns);
-                }
+            Frame::Message(message) if !leaf && has_unverified_stamp(conn, &message) => {
+                self.with_restamped(slot, &message, |engine, message| {
+                    engine.publish_from_server(slot, message, buffer, now_ns)
+                })
             }
+            Frame::Message(message) => self.publish_from_server(slot, &message, buffer, now_ns),
             Frame::Control(line) if ClaimControl::parse(line).is_some() && conn.follows_claims() => {
                 ClaimControl::parse(line)
                     .into_iter()
@@ -181,6 +174,21 @@ impl Engine {
                 );
             }
             Frame::Connect(_) | Frame::Account { .. } | Frame::Ignored => {}
+        }
+    }
+
+    #[inline(always)]
+    fn publish_from_server(&mut self, slot: u32, message: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        match conn.kind {
+            _ if conn.is_enrolled_site() => self.publish_from_site(slot, message, buffer, now_ns),
+            _ if may_be_traced(conn, message) => self.publish_traced_from_server(slot, message, buffer, now_ns),
+            kind if kind.is_leaf() => self.publish_from_leafnode(slot, message, buffer, now_ns),
+            ConnKind::JetStream => self.publish_stream_output(slot, message, buffer, now_ns),
+            _ => drop(self.publish_routed(slot, message, buffer, now_ns)),
+        }
+        if self.conns.has_blocked_deliveries() {
+            self.hold_destination(slot, message, now_ns);
         }
     }
 

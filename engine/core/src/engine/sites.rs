@@ -145,10 +145,9 @@ impl Engine {
         if headers == block {
             return self.deliver_from_leafnode(slot, &message, response_to.is_some(), buffer, now_ns);
         }
-        let (header_bytes, body) = (Some(headers.len()).filter(|&bytes| bytes > 0), [&headers, payload].concat());
-        let sizes = header_bytes.map_or_else(|| body.len().to_string(), |bytes| format!("{bytes} {}", body.len()));
-        let message = RoutedMessage { header_bytes, sizes: sizes.as_bytes(), body: &body, tail: None, ..message };
-        self.deliver_from_leafnode(slot, &message, response_to.is_some(), buffer, now_ns);
+        message.with_headers(&headers, |message| {
+            self.deliver_from_leafnode(slot, message, response_to.is_some(), buffer, now_ns)
+        })
     }
 
     #[cold]

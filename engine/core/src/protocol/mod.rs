@@ -9,10 +9,12 @@ pub mod errors;
 mod gateway_reply;
 pub mod hold;
 mod message;
+pub(crate) mod publisher_header;
 pub(crate) mod quote;
 pub mod requester_header;
 pub mod server;
 pub(crate) mod site_headers;
+mod strict_headers;
 pub mod trace_headers;
 
 pub use conn_kind::ConnKind;

@@ -96,6 +96,16 @@ pub struct RoutedMessage<'a> {
     pub tail: Option<&'a [u8]>,
 }
 
+impl RoutedMessage<'_> {
+    /// Calls `action` with a copy of the message that has `headers` as its header block, or none if that is empty.
+    pub(crate) fn with_headers<T>(&self, headers: &[u8], action: impl FnOnce(&RoutedMessage<'_>) -> T) -> T {
+        let body = [headers, self.body.get(self.header_bytes.unwrap_or(0)..).unwrap_or(&[])].concat();
+        let header_bytes = Some(headers.len()).filter(|&bytes| bytes > 0);
+        let sizes = header_bytes.map_or_else(|| body.len().to_string(), |bytes| format!("{bytes} {}", body.len()));
+        action(&RoutedMessage { header_bytes, sizes: sizes.as_bytes(), body: &body, tail: None, ..*self })
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verb {
     Message,

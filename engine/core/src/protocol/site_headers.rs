@@ -1,13 +1,10 @@
 //! Removes the headers with which an enrolled site could act beyond its own subjects.
 //!
-//! Servers and client libraries disagree about malformed header blocks. Names are therefore compared without regard to
-//! case, and every line that some parser could read as another header, or as part of the previous one, is removed too.
+//! Names are compared without regard to case, and [malformed lines](super::strict_headers) are removed too.
 
 use crate::protocol::header_fields;
+use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 use crate::protocol::trace_headers::{is_empty_block, with_trace_disabled, TraceHeaders};
-
-const VERSION: &[u8] = b"NATS/1.0";
-const LINE_END: &[u8] = b"\r\n";
 
 /// The starts of the names that are removed.
 const REMOVED: [&[u8]; 8] = [
@@ -64,27 +61,12 @@ fn is_allowed(name: &[u8], value: &[u8], is_stream_output: bool) -> bool {
 
 /// Returns the status line and the well-formed headers that pass `keeps`, or nothing if the block itself is malformed.
 fn retain(block: &[u8], keeps: impl Fn(&[u8], &[u8]) -> bool) -> Vec<u8> {
-    let Some(content) = block.strip_suffix(LINE_END).filter(|content| content.ends_with(LINE_END)) else {
+    if block.is_empty() {
         return Vec::new();
-    };
-    let mut start = 0;
-    let mut lines = memchr::memmem::find_iter(content, LINE_END)
-        .map(|end| content.get(std::mem::replace(&mut start, end + LINE_END.len())..end).unwrap_or(&[]));
-    let is_single = |line: &&[u8]| memchr::memchr2(b'\r', b'\n', line).is_none();
-    let is_status = |line: &&[u8]| line.strip_prefix(VERSION).is_some_and(|rest| matches!(rest, [] | [b' ', ..]));
-    let Some(status) = lines.next().filter(is_single).filter(is_status) else { return Vec::new() };
-    let is_kept = |line: &&[u8]| {
-        let Some((name, rest)) = memchr::memchr(b':', line).and_then(|colon| line.split_at_checked(colon)) else {
-            return false;
-        };
-        let is_trimmed = [name.first(), name.last()].iter().all(|end| end.is_some_and(u8::is_ascii_graphic));
-        is_trimmed && keeps(name, rest.get(1..).unwrap_or(&[]).trim_ascii())
-    };
-    let mut kept = Vec::with_capacity(block.len());
-    for line in std::iter::once(status).chain(lines.filter(is_single).filter(is_kept)).chain([&[][..]]) {
-        kept.extend_from_slice(line);
-        kept.extend_from_slice(LINE_END);
     }
+    let mut kept = Vec::with_capacity(block.len());
+    push_well_formed(block, keeps, &mut kept);
+    kept.extend_from_slice(LINE_END);
     if is_empty_block(&kept) {
         kept.clear();
     }

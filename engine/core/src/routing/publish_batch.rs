@@ -10,10 +10,12 @@
 
 use crate::accounts::Accounts;
 use crate::connections::{Conn, Connections, Subscriptions, YIELD_BYTES};
+use crate::mqtt::headers::push_number;
 use crate::protocol::client::Limits;
+use crate::protocol::publisher_header::write_restamped;
 use crate::protocol::ConnKind;
 use crate::subjects::sublist::MatchResult;
-use crate::transport::outbuf::BORROW_MIN;
+use crate::transport::outbuf::{OutBuf, BORROW_MIN};
 
 /// Maximum batch size, small enough to stay in the CPU cache until the last receiver is served.
 const BATCH_BYTES_MAX: usize = 64 << 10;
@@ -43,6 +45,10 @@ struct PublishBatch {
 #[derive(Debug, Default)]
 pub(crate) struct BatchPublisher {
     tails: Vec<Tail>,
+    /// The header block that the messages get. It is empty unless the account has them stamped.
+    headers: Vec<u8>,
+    /// A stamped frame up to its payload.
+    head: Vec<u8>,
 }
 
 impl BatchPublisher {
@@ -73,7 +79,12 @@ impl BatchPublisher {
             .match_cache
             .get(conn.last_match.match_id)
             .filter(|_| conn.last_match.generation == account.match_cache.generation())?;
-        let budget = batch_budget(conns, subs, slot, conn, matched)?;
+        let mut budget = batch_budget(conns, subs, slot, conn, matched)?;
+        self.headers.clear();
+        if let Some(stamp) = conn.stamp(account) {
+            write_restamped(&[], Some(stamp), &mut self.headers);
+            budget.prefix_bytes += self.headers.len() + 2 * DIGITS_MAX;
+        }
         self.tails.clear();
         let batch = collect_batch(buffer, at, &conn.last_match.line, limits, &budget, &mut self.tails);
         if batch.messages == 0 {
@@ -84,7 +95,7 @@ impl BatchPublisher {
     }
 
     fn deliver_batch(
-        &self,
+        &mut self,
         conns: &mut Connections,
         accounts: &mut Accounts,
         subs: &mut Subscriptions,
@@ -103,31 +114,69 @@ impl BatchPublisher {
         account.traffic.in_msgs += batch.messages;
         account.traffic.in_bytes += batch.payload_bytes;
         let Some(matched) = account.match_cache.get(matched) else { return };
+        let mut bytes = 0;
         for target in &matched.plain {
             let Some((conn, output)) = conns.writable(target.conn) else { continue };
             output.ensure_buffer(&mut conn.out);
-            let prefix = matched.prefix(target).get(1..).unwrap_or(&[]);
-            for tail in tails {
-                conn.out.push(prefix);
-                if tail.len() >= BORROW_MIN {
-                    conn.out.push_borrowed(tail.start, tail.len());
-                } else {
-                    conn.out.push(buffer.get(tail.clone()).unwrap_or(&[]));
+            let headers = if conn.admission.options.headers { self.headers.as_slice() } else { &[] };
+            let prefix = matched.prefix(target).get(usize::from(headers.is_empty())..).unwrap_or(&[]);
+            if headers.is_empty() {
+                for tail in tails {
+                    conn.out.push(prefix);
+                    push_input(&mut conn.out, buffer, tail.clone());
                 }
+            } else {
+                push_stamped(&mut conn.out, prefix, headers, (buffer, tails), &mut self.head);
             }
-            output.add_unflushed(batch.copied_bytes + prefix.len() * tails.len());
+            let body_bytes = batch.payload_bytes + batch.messages * headers.len() as u64;
+            output.add_unflushed(batch.copied_bytes + (prefix.len() + headers.len()) * tails.len());
             conn.traffic.out_msgs += batch.messages;
-            conn.traffic.out_bytes += batch.payload_bytes;
+            conn.traffic.out_bytes += body_bytes;
+            bytes += body_bytes;
             output.mark_dirty(conn, target.conn);
             if let Some(sub) = subs.get_mut(target.sub) {
                 sub.delivered += batch.messages;
             }
         }
-        let receivers = matched.plain.len() as u64;
-        let (messages, bytes) = (batch.messages * receivers, batch.payload_bytes * receivers);
+        let messages = batch.messages * matched.plain.len() as u64;
         account.traffic.out_msgs += messages;
         account.traffic.out_bytes += bytes;
         conns.count_sent(messages, bytes);
+    }
+}
+
+#[inline(always)]
+fn push_input(out: &mut OutBuf, buffer: &[u8], range: Tail) {
+    if range.len() >= BORROW_MIN {
+        out.push_borrowed(range.start, range.len());
+    } else {
+        out.push(buffer.get(range).unwrap_or(&[]));
+    }
+}
+
+/// Appends the messages with a header block. Consecutive messages of one size share the `head` of their frames.
+fn push_stamped(
+    out: &mut OutBuf,
+    prefix: &[u8],
+    headers: &[u8],
+    (buffer, tails): (&[u8], &[Tail]),
+    head: &mut Vec<u8>,
+) {
+    let mut head_is_for = None;
+    for tail in tails {
+        let digits = buffer.get(tail.clone()).unwrap_or(&[]).iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let rest = tail.start + digits + 2..tail.end;
+        if head_is_for.replace(rest.len()) != Some(rest.len()) {
+            head.clear();
+            head.extend_from_slice(prefix);
+            push_number(head, headers.len() as u64);
+            head.push(b' ');
+            push_number(head, (headers.len() + rest.len() - 2) as u64);
+            head.extend_from_slice(b"\r\n");
+            head.extend_from_slice(headers);
+        }
+        out.push(head);
+        push_input(out, buffer, rest);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use natsfleet_core::connections::Admission;
 use natsfleet_core::connections::SubCursor;
-use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::engine::{Engine, Settings, StampedAccount};
 use natsfleet_core::protocol::ConnectOptions;
 use proptest::prelude::*;
 
@@ -49,13 +49,16 @@ struct Server {
 }
 
 impl Server {
-    fn new(settings: Settings, options: &[ConnectOptions], verb: &'static str) -> Self {
+    fn new(settings: Settings, options: &[ConnectOptions], is_stamped: bool, verb: &'static str) -> Self {
         let mut engine = Engine::new(settings, 1);
         engine.install_account(0, None);
+        let stamped = is_stamped.then(|| StampedAccount { account: 0, prefix: b"account=A"[..].into() });
+        engine.set_stamped_accounts(stamped.into_iter().collect());
         let admission = |(at, &options): (usize, &ConnectOptions)| Admission {
             cid: at as u64 + 1,
             options,
             payload_max: 100_000,
+            publisher: format!("&user={at}").into_bytes().into(),
             ..Admission::default()
         };
         let slots: Vec<u32> = options.iter().enumerate().map(admission).map(|client| engine.open(client, 1)).collect();
@@ -138,15 +141,16 @@ proptest! {
         steps in prop::collection::vec(step(), 1..20),
         pending_max in prop::sample::select(vec![3000, 300_000, 64 << 20]),
         no_stall in any::<bool>(),
-        flags in prop::collection::vec((any::<bool>(), prop::bool::weighted(0.2)), CLIENTS),
+        is_stamped in any::<bool>(),
+        flags in prop::collection::vec((any::<bool>(), prop::bool::weighted(0.2), any::<bool>()), CLIENTS),
     ) {
         let settings = Settings { pending_max, no_stall, ..Settings::default() };
-        let to_options = |&(echo, verbose): &(bool, bool)| {
-            ConnectOptions { verbose, pedantic: false, echo, headers: true, no_responders: true }
+        let to_options = |&(echo, verbose, headers): &(bool, bool, bool)| {
+            ConnectOptions { verbose, pedantic: false, echo, headers, no_responders: headers }
         };
         let options: Vec<ConnectOptions> = flags.iter().map(to_options).collect();
-        let mut batched = Server::new(settings.clone(), &options, "PUB");
-        let mut unbatched = Server::new(settings, &options, "pub");
+        let mut batched = Server::new(settings.clone(), &options, is_stamped, "PUB");
+        let mut unbatched = Server::new(settings, &options, is_stamped, "pub");
         for step in &steps {
             batched.run(step);
             unbatched.run(step);

@@ -77,6 +77,7 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     throttles: bool = False
     """The peer applies stream backpressure and carries internal traffic (natsfleet only)."""
     follows_claims: bool = False
+    verifies_stamps: bool = False
     meta_scope: str = ""
     is_lame_duck: bool = False
 
@@ -103,6 +104,7 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
         account=_payload(reader.string("gateway_cmd_payload")),
         throttles=reader.boolean("throttles"),
         follows_claims=reader.boolean("claims"),
+        verifies_stamps=reader.boolean("verifies_stamps"),
         meta_scope=reader.string("meta_scope"),
         is_lame_duck=reader.boolean("ldm") and reader.boolean("claims"),
     )
@@ -137,6 +139,7 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
             "gateway_iom": True,
             "throttles": True,
             "claims": True,
+            "verifies_stamps": True,
         }
         | ({"meta_scope": local.meta_scope} if local.meta_scope else {})
         | ({"ldm": True} if local.is_lame_duck else {})

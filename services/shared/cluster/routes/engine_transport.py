@@ -111,7 +111,12 @@ class EngineRouteTransport:
             ping_interval_ns=self._ping_interval_ns,
             auth_timeout_ns=None,
             kind="route",
-            remote=RemoteServer(peer.info.server_name, peer.info.traces, peer.info.identifies_requesters),
+            remote=RemoteServer(
+                peer.info.server_name,
+                peer.info.traces,
+                peer.info.identifies_requesters,
+                verifies_stamps=peer.info.verifies_stamps,
+            ),
             timeouts=self._timeouts,
             origin_support=OriginSupport(*peer.info.origins),
             peer_hash=self._hash(peer.info.server_id),

@@ -64,6 +64,7 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
     - `origins`: the leafnode origin capabilities `lnoc`, `lnocu` and `ln`.
     - `throttles`: the peer applies stream backpressure to its publishers (natsfleet only).
     - `follows_claims`: the peer finds the leaders of streams by their claims (natsfleet only).
+    - `verifies_stamps`: the peer lets no client or leafnode forge a `Natsfleet-Publisher` header (natsfleet only).
     - `accepts_raft`: the peer can pass a connection on to its JetStream role (natsfleet only).
     - `requests_raft`: this connection is to become such a Raft connection instead of a route.
     - `is_legacy_jetstream`: a protocol 1 jetstream_node, which joined the mesh as a separate server.
@@ -95,6 +96,7 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
     identifies_requesters: bool = False
     throttles: bool = False
     follows_claims: bool = False
+    verifies_stamps: bool = False
     accepts_raft: bool = False
     requests_raft: bool = False
     is_legacy_jetstream: bool = False
@@ -152,6 +154,7 @@ def parse_info(text: bytes) -> RouteInfo:
         identifies_requesters=identifies_requesters(reader),
         throttles=reader.boolean("throttles"),
         follows_claims=reader.boolean("claims"),
+        verifies_stamps=reader.boolean("verifies_stamps"),
         accepts_raft=reader.boolean("accepts_raft"),
         requests_raft=reader.boolean("requests_raft"),
         is_legacy_jetstream=bool(reader.string("node_id")),

@@ -152,6 +152,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """The resolver's HTTP listener."""
     restrict_reads: frozenset[str] = frozenset()
     """The accounts whose stream reads obey their users' subscribe permissions."""
+    stamp_publishers: frozenset[str] = frozenset()
+    """The accounts whose messages get the header `Natsfleet-Publisher`."""
     backup_grant: BackupGrant = "none"
     """What the system account may do with the streams of all accounts. `restore` includes `read`."""
     backup_interval_ns: int = 0

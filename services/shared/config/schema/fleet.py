@@ -264,6 +264,7 @@ _RULES: Final = table(
     ("reload_certificates", "reload_certificates", boolean),
     ("monitor_hub", "monitor_hub", boolean),
     ("restrict_reads", "restrict_reads", _names),
+    ("stamp_publishers", "stamp_publishers", _names),
     ("expected_leafnodes", "expected_leafnodes", partial(_names, of="a server")),
     ("metrics_objects_max", "metrics_objects_max", _positive_count),
     ("otlp", "otlp", _otlp),

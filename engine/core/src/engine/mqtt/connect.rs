@@ -80,7 +80,7 @@ impl Engine {
             client_id,
             clean_start: connect.clean_start,
             expiry_s: if is_kept_forever { u32::MAX } else { number(SESSION_EXPIRY).unwrap_or(0) },
-            will: connect.will.as_ref().map(encode::will).unwrap_or_default(),
+            will: connect.will.as_ref().map(|will| encode::will(will, None)).unwrap_or_default(),
             will_delay_s: connect.will.and_then(|will| will.properties.number(WILL_DELAY)).unwrap_or(0),
         };
         let (expiry_s, receive_max) = (request.expiry_s, number(RECEIVE_MAXIMUM).map_or(u16::MAX, |max| max as u16));
@@ -101,6 +101,9 @@ impl Engine {
             Ok(subject) => subject.flatten(),
             Err(error) => return self.close_for_packet(slot, error),
         };
+        if let Some((stamp, will)) = self.stamp_of(slot).zip(decode_will(&request.will)) {
+            request.will = encode::will(&will, Some(&stamp.value()));
+        }
         let Some(entry) = self.mqtt.sessions.get_mut(&cid) else { return };
         if will_subject.is_none() {
             request.will = Vec::new();

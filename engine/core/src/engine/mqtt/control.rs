@@ -11,6 +11,7 @@ use crate::monitoring::Event;
 use crate::mqtt::endpoint::Sid;
 use crate::mqtt::session::{Failure, Parts, Session};
 use crate::mqtt::{Grant, MqttSettings, StoreSettings};
+use crate::protocol::publisher_header::Stamp;
 use crate::protocol::{ConnKind, ConnectOptions, NO_RESPONDERS};
 use crate::subjects::subject;
 
@@ -96,7 +97,12 @@ impl Engine {
         });
         let mapped = checked.as_ref().and_then(|_| self.accounts.map_subject(&mut self.rng, account, subject));
         let message = checked.map(|(will, reply)| {
-            (will.qos, mapped.map(|subject| self.will_message(&will, &subject, &reply, now_ns)).ok_or(0))
+            let stamp = will.properties.iter().find_map(|(_, value)| value.as_stamp());
+            let stamp = stamp.map(|value| Stamp { account: value, login: b"" });
+            (
+                will.qos,
+                mapped.map(|subject| self.will_message(&will, &subject, &reply, now_ns).restamped(stamp)).ok_or(0),
+            )
         });
         self.mqtt.sessions.insert(cid, Box::new(Entry { session: Session::for_will(id), account, ..Entry::default() }));
         self.try_with_session(cid, now_ns, |session, _| {

@@ -69,9 +69,8 @@ pub(super) struct Mqtt {
     /// An entry is stale unless it matches the session's `timer_ns`.
     timers: BinaryHeap<Reverse<(u64, u64)>>,
     totals: MqttTotals,
-    /// Reused for the subject of a publish, and for a message in NATS format.
+    /// Reused for the subject of a publish.
     subject: Vec<u8>,
-    frame: Vec<u8>,
 }
 
 impl std::fmt::Debug for Mqtt {

@@ -5,18 +5,16 @@ use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::mqtt::codec::properties::{CORRELATION_DATA, RESPONSE_TOPIC, TOPIC_ALIAS};
 use crate::mqtt::codec::{reason, PacketError, Publish, Version};
-use crate::mqtt::headers::{push_number, Block, PLAIN};
+use crate::mqtt::headers::{Block, PLAIN};
 use crate::mqtt::session::{Message, Parts};
 use crate::mqtt::topic::{self, push_subject};
 use crate::mqtt::MqttSettings;
 use crate::protocol::client;
 use crate::protocol::errors::{self, CloseReason};
+use crate::protocol::publisher_header::restamp;
 use crate::settings::Settings;
 use crate::subjects::reserved::{is_api, MQTT_MESSAGES_PREFIX};
 use crate::subjects::subject;
-
-/// The frame buffer is shrunk to this capacity after a large message.
-const FRAME_RETAINED_BYTES: usize = 256 << 10;
 
 pub(super) fn too_large() -> PacketError {
     PacketError { code: reason::PACKET_TOO_LARGE, text: "the message and its headers exceed max_payload" }
@@ -175,6 +173,7 @@ impl Engine {
             let text = "the client has more unacknowledged messages than the server's Receive Maximum";
             return Err(PacketError { code: reason::RECEIVE_MAXIMUM_EXCEEDED, text });
         }
+        let message = message.map(|message| message.restamped(self.stamp_of(slot)));
         self.with_session(cid, now_ns, |session, _| session.publish(publish.qos, publish.id, message));
         Ok(())
     }
@@ -196,11 +195,12 @@ impl Engine {
             return;
         }
         let (headers, payload) = message.body.split_at(message.header_bytes.unwrap_or(0));
-        let [stored, live] = Block::copies_of(headers, qos, &subject, self.mqtt.clock.now_ms(now_ns));
+        let [mut stored, mut live] = Block::copies_of(headers, qos, &subject, self.mqtt.clock.now_ms(now_ns));
         if (stored.len().max(live.len()) + payload.len()) as u64 > payload_max {
             let (reason, error) = (CloseReason::MaximumMessagePayloadExceeded, errors::MAXIMUM_PAYLOAD_VIOLATION);
             return self.close_now(slot, reason, Some(error), too_large().text);
         }
+        [&mut stored, &mut live].into_iter().for_each(|block| restamp(block, self.stamp_of(slot)));
         if is_verbose {
             self.conns.send(slot, b"+OK\r\n");
         }
@@ -244,40 +244,5 @@ impl Engine {
             let matched = engine.match_subject(account, subject);
             engine.deliver_to(slot, frame, subject, matched, &[], now_ns)
         })
-    }
-
-    /// Calls `publish` with a message in the form that the NATS parser produces.
-    #[inline]
-    fn with_frame<T>(
-        &mut self,
-        message: Parts<'_>,
-        reply: &[u8],
-        publish: impl FnOnce(&mut Self, &client::Publish<'_>) -> T,
-    ) -> T {
-        let mut frame = std::mem::take(&mut self.mqtt.frame);
-        frame.clear();
-        if !reply.is_empty() {
-            frame.extend_from_slice(reply);
-            frame.push(b' ');
-        }
-        let (sizes_at, header_bytes) = (frame.len(), Some(message.headers.len()).filter(|&bytes| bytes > 0));
-        if let Some(bytes) = header_bytes {
-            push_number(&mut frame, bytes as u64);
-            frame.push(b' ');
-        }
-        push_number(&mut frame, (message.headers.len() + message.payload.len()) as u64);
-        let sizes_end = frame.len();
-        for part in [b"\r\n", message.headers, message.payload, b"\r\n"] {
-            frame.extend_from_slice(part);
-        }
-        let sizes = frame.get(sizes_at..sizes_end).unwrap_or(&[]);
-        let body = frame.get(sizes_end + 2..frame.len() - 2).unwrap_or(&[]);
-        let result = publish(
-            self,
-            &client::Publish { subject: message.subject, reply, header_bytes, sizes, body, tail: Some(&frame) },
-        );
-        frame.shrink_to(FRAME_RETAINED_BYTES);
-        self.mqtt.frame = frame;
-        result
     }
 }

@@ -1,7 +1,8 @@
 //! Encodes the packets that the server sends.
 
-use crate::mqtt::codec::properties::{push_property, Value, WILL_DELAY};
+use crate::mqtt::codec::properties::{push_property, Value, USER_PROPERTY, WILL_DELAY};
 use crate::mqtt::codec::{push_binary, push_varint, reason, AckKind, Version, Will, DUPLICATE};
+use crate::protocol::publisher_header;
 
 pub(crate) const PING_RESPONSE: &[u8] = &[0xD0, 0];
 pub(crate) const SUBACK: u8 = 0x90;
@@ -68,14 +69,17 @@ pub(crate) fn filter_ack(version: Version, first: u8, id: u16, codes: &[u8]) -> 
     packet(first, &body)
 }
 
-/// Returns a will as the MQTT 5 PUBLISH that its client could have sent.
-pub(crate) fn will(will: &Will<'_>) -> Vec<u8> {
+/// Returns a will as the MQTT 5 PUBLISH that its client could have sent. Any router may publish it after the connection
+/// has gone, so it has the client's `stamp` as a user property, and no other property of that name.
+pub(crate) fn will(will: &Will<'_>, stamp: Option<&[u8]>) -> Vec<u8> {
     let (mut body, mut properties) = (Vec::new(), Vec::new());
     push_binary(&mut body, will.topic);
     if will.qos > 0 {
         body.extend_from_slice(&1u16.to_be_bytes());
     }
-    for (id, value) in will.properties.iter().filter(|(id, _)| *id != WILL_DELAY) {
+    let is_kept = |(id, value): &(u8, Value<'_>)| *id != WILL_DELAY && value.as_stamp().is_none();
+    let stamp = stamp.map(|stamp| (USER_PROPERTY, Value::Pair(publisher_header::NAME, stamp)));
+    for (id, value) in will.properties.iter().filter(is_kept).chain(stamp) {
         push_property(&mut properties, id, value);
     }
     push_properties(&mut body, &properties);

@@ -1,6 +1,7 @@
 //! MQTT 5 properties. Identifiers have their names in the specification.
 
 use crate::mqtt::codec::{push_binary, push_varint, PacketError, Reader};
+use crate::protocol::publisher_header::is_stamp;
 
 pub(crate) const PAYLOAD_FORMAT: u8 = 0x01;
 pub(crate) const MESSAGE_EXPIRY: u8 = 0x02;
@@ -33,6 +34,16 @@ pub enum Value<'a> {
     Bytes(&'a [u8]),
     /// The name and value of a user property.
     Pair(&'a [u8], &'a [u8]),
+}
+
+impl<'a> Value<'a> {
+    /// Returns the value of a user property that has the name of the stamp.
+    pub(crate) fn as_stamp(self) -> Option<&'a [u8]> {
+        match self {
+            Self::Pair(name, value) if is_stamp(name) => Some(value),
+            _ => None,
+        }
+    }
 }
 
 /// A valid list of properties, still encoded.

@@ -11,6 +11,7 @@ use crate::mqtt::headers::Block;
 use crate::mqtt::session::host::{Host, Parts, Token};
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::store::{Attempt, Failure, PubAck};
+use crate::protocol::publisher_header::{restamp, Stamp};
 use crate::subjects::reserved::{MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 
 /// Input pauses at this many waiting messages. It is also the server's Receive Maximum.
@@ -58,6 +59,12 @@ impl Message {
             message.retained = block.finish();
         }
         message
+    }
+
+    /// Gives every copy `stamp` as its only stamp.
+    pub fn restamped(mut self, stamp: Option<Stamp<'_>>) -> Self {
+        [&mut self.live, &mut self.stored, &mut self.retained].into_iter().for_each(|block| restamp(block, stamp));
+        self
     }
 
     /// The size of the largest copy.

@@ -5,6 +5,7 @@ use crate::connections::{
 };
 use crate::monitoring::{Direction, Event};
 use crate::protocol::errors::CloseReason;
+use crate::protocol::publisher_header::without_stamp;
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::{overflow_bytes, LINK_BACKLOG_BYTES};
 use crate::routing::dispatcher::{is_nearly_full, Dispatcher};
@@ -41,6 +42,18 @@ impl Dispatcher<'_> {
         }
         if !IS_FOR_SITE && conn.is_enrolled_site() {
             return self.forward_to_site(message, prefix, peer, queues);
+        }
+        // A leafnode would close the connection on a message that its stamp has taken above `max_payload`.
+        if message.body.len() as u64 > conn.admission.payload_max && conn.kind.is_leaf() {
+            if let Some(headers) = without_stamp(message.parts().0) {
+                return self.forward_unstamped::<IS_FOR_SITE>(
+                    message,
+                    &headers,
+                    prefix,
+                    peer,
+                    &queues.collect::<Vec<_>>(),
+                );
+            }
         }
         let is_link = conn.kind.is_role_link();
         if is_link && conn.pending() > LINK_PENDING_MAX {
@@ -160,6 +173,20 @@ impl Dispatcher<'_> {
             }
         }
         true
+    }
+
+    #[cold]
+    fn forward_unstamped<const IS_FOR_SITE: bool>(
+        &mut self,
+        message: &Message<'_>,
+        headers: &[u8],
+        prefix: &[u8],
+        peer: &PeerTarget,
+        queues: &[&[u8]],
+    ) -> bool {
+        message.with_headers(headers, |message| {
+            self.forward_frame::<IS_FOR_SITE>(message, prefix, peer, queues.iter().copied())
+        })
     }
 }
 
