@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import fnmatch
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from bench.comparison.topologies import Topology
@@ -164,6 +164,11 @@ class Case:
 def all_cases() -> tuple[Case, ...]:
     """Return all cases in run order."""
     flows = [_flow(name, transport, load, size) for name, transport, load in _FLOWS for size in SIZES]
+    stamped = [
+        replace(case, name=f"stamped-{case.name}", is_stamped=True)
+        for case in flows
+        if case.name in ("pubsub-1x1-128", "subjects-10k-128")
+    ]
     requests = [
         Case(name=f"request-{count}x1-16", kind="request", load=("--connections", str(count), "--size", "16"))
         for count in (1, 64)

@@ -135,9 +135,15 @@ class _ServerSlot:
             if topology:
                 self._server = ServerGroup(launch, transport, topology=topology, storage=storage)
             else:
-                self._server = Server(launch, transport, storage=storage)
+                self._server = Server(launch, transport, storage=storage, config=self._format_stamping())
             _wait_settled(self._server)
         return self._server
+
+    def _format_stamping(self) -> str:
+        if not self._case.is_stamped:
+            return ""
+        login = "accounts { SHOP { users: [{ user: till7, password: secret }] } }\nno_auth_user: till7\n"
+        return login + ("fleet { stamp_publishers: [SHOP] }\n" if self._launch.label == "ours" else "")
 
     def _create_storage(self, sync: Sync) -> StorageSpec:
         self._directory = tempfile.TemporaryDirectory(dir=self._launch.directory)

@@ -40,6 +40,7 @@ _PATTERNS = (
     r"test_spans\.py::.*\[collector\]",
     r"test_rolling_upgrade\.py::test_systemd_units_are_replaced_through_their_links",
     r"test_second_command_is_refused_while_the_first_holds_the_lock\[s3\]",
+    r"test_subscribers_see_only_verified_stamps\[(?![0-3]\])",
     r"test_thousand_sites\.py",
     r"test_tool_kills\.py::(.*\[back-|test_restore_of_a_backup)",
     r"test_tool_topologies\.py::.*\[(cluster|leafnode)\]",

@@ -105,7 +105,7 @@ async def wait_for_interest(publishers, subscribers):
     await eventually(is_complete, within_s=60, what="the interest to spread")
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 60))])
+@pytest.mark.parametrize("seed", range(60))
 async def test_subscribers_see_only_verified_stamps(tmp_path, seed):
     chance, nodes = random.Random(seed), generate_nodes(seed)
     names = [node.name for node in nodes] + ["n1 peer", "n2 peer"]
