@@ -22,7 +22,7 @@ from tests.kit.servers import ServerKind, running_server
 from tests.kit.tls_links import LINKS, assert_linked, linked_pair
 
 OURS = ServerKind.NATSFLEET
-PAGE = (Path(__file__).parents[2] / "docs/howto/renew-certificates.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/howto/certificates.md").read_text()
 WATCH = "fleet { reload_certificates: true }"
 ROOT = issue("root", CA, LOOPBACK)
 WAIT_S = 20
@@ -60,7 +60,8 @@ async def wait_for_name(port, name):
 
 
 async def test_commands_of_the_manual_renew_a_certificate_and_leave_the_configuration_alone(tmp_path):
-    [config], [commands] = (re.findall(f"```{kind}\n(.*?)```", PAGE, re.DOTALL) for kind in ("text", "sh"))
+    section = PAGE.partition("## Renew without a restart\n")[2].partition("\n## ")[0]
+    [config], [commands] = (re.findall(f"```{kind}\n(.*?)```", section, re.DOTALL) for kind in ("text", "sh"))
     config = config.replace('"tls/', f'"{tmp_path}/tls/').replace('.key"', '.key", handshake_first: true')
     (tmp_path / "tls").mkdir()
     for name, issued in (("tls/tls", issue("old", LOOPBACK)), ("renewed", issue("new", LOOPBACK))):

@@ -1,4 +1,4 @@
-"""Runs the configuration and the commands in docs/howto/limit-rates.md."""
+"""Runs the configuration and the commands for rates in docs/howto/limits.md."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.kit.servers import REPOSITORY, ServerKind, running_server
 from tests.kit.tenants import is_admitted
 from tests.kit.tools import find_tool
 
-PAGE = (REPOSITORY / "docs/howto/limit-rates.md").read_text()
+PAGE = (REPOSITORY / "docs/howto/limits.md").read_text()
 
 
 def block(section: str, language: str) -> str:
@@ -32,12 +32,12 @@ async def run_script(script: str, home: Path, **variables: str) -> str:
 
 
 async def test_configured_limits(login, tmp_path):
-    config = block("In the configuration", "text")
+    config = block("Publish rates", "text")
     async with running_server(ServerKind.NATSFLEET, config=config, monitoring=True) as server:
         subscriber = await login(server, **{"user": "web", "pass": "change-me"})
         await subscriber.subscribe("orders.new")
         started = time.monotonic()
-        await run_script(block("In the configuration", "sh"), tmp_path, NATS_URL=f"127.0.0.1:{server.client_port}")
+        await run_script(block("Publish rates", "sh"), tmp_path, NATS_URL=f"127.0.0.1:{server.client_port}")
         for _ in range(200):
             assert (await subscriber.expect_message(WAIT_S)).payload == b"hello"
         assert time.monotonic() - started >= shortest_s(200, per_s=100)
@@ -54,7 +54,7 @@ async def test_tagged_limits(dial, tmp_path):
         await nsc.run(command)
     config = await nsc.resolver_config(tmp_path / "jwt")
     async with running_server(ServerKind.NATSFLEET, config=config, listen=f"127.0.0.1:{port}") as server:
-        for line in block("In operator mode", "sh").splitlines():
+        for line in block("Rates in operator mode", "sh").splitlines():
             command = line.removeprefix("nsc ")
             await (
                 nsc.push(command.removeprefix("push "), servers=1) if command.startswith("push") else nsc.run(command)
