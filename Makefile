@@ -89,7 +89,7 @@ $(VENV)/.bytecode: $(VENV)/.runtime $(PYTHON_SOURCES)
 
 # The build stops if the two sides of the engine's interface, or another generated file, no longer agree.
 $(VENV)/.generated: $(VENV)/.deps $(RUST_SOURCES) $(wildcard spec/*.py spec/*.toml services/shared/engine/*.py*) pyproject.toml
-	@$(BIN)/python spec/generate.py --check
+	@$(BIN)/python spec/generate.py --check-code
 	@touch $@
 
 server: $(BIN)/natsfleet $(VENV)/.bytecode ## Build the server into .venv

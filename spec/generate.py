@@ -1,7 +1,7 @@
-"""Generate the Python and Rust definitions that must stay in sync from the data in this directory and the engine.
+"""Generate the definitions that Python and Rust share, and the tables of the reference pages.
 
 `python spec/generate.py` writes the files. With `--check`, it only lists outdated files and exits with 1 if there are
-any.
+any. `--check-code` leaves out the reference pages, for which the engine must be built.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import re
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -367,8 +367,8 @@ def format_python(path: Path, source: str) -> str:
     return source
 
 
-def render_all() -> dict[Path, str]:
-    """Return the contents of every generated file, keyed by its path in the repository."""
+def render_code() -> dict[Path, str]:
+    """Return the contents of every generated source file, keyed by its path in the repository."""
     reasons, texts = load(ROOT / SOURCE)
     api_errors = load_jetstream_errors(ROOT / JETSTREAM_ERRORS)
     interface = render_interface(ROOT)
@@ -384,25 +384,40 @@ def render_all() -> dict[Path, str]:
     }
 
 
-def stale() -> dict[Path, str]:
+def render_reference() -> dict[Path, str]:
+    """Return the contents of the reference pages. This imports the server's modules."""
+    sys.path.insert(0, str(ROOT))
+    try:
+        from reference_pages import render_pages
+    except ImportError as error:
+        sys.exit(f"the reference pages need a built server: run `make build`, and then this command ({error})")
+
+    return render_pages(ROOT)
+
+
+def stale(files: Mapping[Path, str]) -> dict[Path, str]:
     """Return the contents of the generated files that are missing or out of date."""
     return {
         path: content
-        for path, content in render_all().items()
+        for path, content in files.items()
         if not (ROOT / path).is_file() or (ROOT / path).read_text(encoding="utf-8") != content
     }
 
 
 def main(arguments: list[str]) -> int:
     """Write the generated files, or with `--check` only compare them. Return the exit code."""
-    outdated = stale()
-    if arguments == ["--check"]:
-        for path in outdated:
-            print(f"{path} is out of date: run python spec/generate.py", file=sys.stderr)
-        return 1 if outdated else 0
-    for path, content in outdated.items():
-        (ROOT / path).write_text(content, encoding="utf-8")
-        print(f"wrote {path}")
+    if arguments not in ([], ["--check"], ["--check-code"]):
+        sys.exit("usage: generate.py [--check | --check-code]")
+    # The code comes first, because the reference imports it.
+    for render in [render_code] if arguments == ["--check-code"] else [render_code, render_reference]:
+        outdated = stale(render())
+        if outdated and arguments:
+            for path in outdated:
+                print(f"{path} is out of date: run python spec/generate.py", file=sys.stderr)
+            return 1
+        for path, content in outdated.items():
+            (ROOT / path).write_text(content, encoding="utf-8")
+            print(f"wrote {path}")
     return 0
 
 

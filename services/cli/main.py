@@ -33,15 +33,15 @@ Usage: natsfleet COMMAND [FLAGS]
                     run only the JetStream role of a node
   resolver [FLAGS]  run only the account resolver of a node
   monitor [FLAGS]   run only the monitor of a node
-  status [DIR ...]  show which roles of the node in DIR (default ./data) are ready; exit code 0 if all are
+  status [DIR ...]  show which roles of the nodes on this machine are ready; exit code 0 if all are
   store inspect|verify|export [DIR]
                     read the JetStream store of a stopped node; see `natsfleet store --help`
   health [URL]      query /healthz; exit code 0 if the node is healthy
   init DIR          generate secrets for a new cluster
   secret STEP NAME DIR
                     take one step in the replacement of such a secret
-  admin check|drain|balance|spread|finalize [NODE]
-                    move Raft leaders or clients, or finalize an upgrade
+  admin check|drain|balance|spread|remove|finalize [NODE]
+                    move Raft leaders or clients, remove a node, or finalize an upgrade
   admin changes|reload
                     compare the local node's configuration with its files, or reload it
   edge add|list|revoke|group

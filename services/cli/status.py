@@ -5,6 +5,7 @@ The exit code suits health checks: 0 if every expected role is ready, 1 otherwis
 
 from __future__ import annotations
 
+import argparse
 import glob
 import os
 from collections.abc import Mapping
@@ -74,8 +75,7 @@ def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[st
     return Status(lines=tuple(lines), summary=summary, monitor_url=url)
 
 
-def print_status(arguments: list[str], *, environ: Mapping[str, str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet status",
         "Shows which roles of the nodes on this machine are ready, and the problems that their monitors see.",
@@ -88,11 +88,19 @@ def print_status(arguments: list[str], *, environ: Mapping[str, str]) -> int:
         nargs="*",
         help="a node's data_dir (default: the container's node; else ./data, `make cluster` and nodes without a data_dir)",
     )
-    parser.add_argument("--all", action="store_true", help="show every running node, whatever its data_dir is")
+    parser.add_argument(
+        "--all", action="store_true", help="show every running node of this user, whatever its data_dir is"
+    )
     parser.add_argument(
         "--roles-only", action="store_true", help="do not ask for the problems, which never change the exit code"
     )
     add_json_option(parser)
+    return parser
+
+
+def print_status(arguments: list[str], *, environ: Mapping[str, str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     paths = [os.path.join(data_dir, "run") for data_dir in options.directories]
     is_all = options.all or (DATA_DIR_VARIABLE in environ and not paths)

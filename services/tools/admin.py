@@ -81,8 +81,7 @@ class AdminResult(TypedDict):
     result: str
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet admin",
         "Sends a maintenance request to one node. Beside that node it needs no login; elsewhere, a system user.",
@@ -104,6 +103,12 @@ def main(arguments: list[str]) -> int:
     )
     add_json_option(parser)
     add_connection_options(parser, as_system_user=True)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_intermixed_args(arguments)
     if options.node == "":
         parser.error("the name of the node is empty")

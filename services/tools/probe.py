@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import ssl
 import string
@@ -115,8 +116,7 @@ def _read_url(given: str | None, *, ca: str | None) -> Response:
     return response
 
 
-def main(arguments: list[str]) -> int:
-    """Print the response and return 0 if its status is 200, for use as a container health check."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet health",
         "Prints a node's /healthz.",
@@ -129,10 +129,18 @@ def main(arguments: list[str]) -> int:
         help=f"the monitoring URL, or one of its pages (default: the container's node, or {DEFAULT_URL})",
     )
     parser.add_argument(
-        "--page", metavar="PATH", help="print this page of the local node instead, such as /varz. It needs no login"
+        "--page",
+        metavar="PATH",
+        help="print this page of the local node instead, such as /varz; the node's user and root need no login",
     )
     parser.add_argument("--ca", metavar="FILE", help="CA certificate for HTTPS ($NATS_CA)")
     add_json_option(parser)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Print the response and return 0 if its status is 200, for use as a container health check."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if options.page is not None and (options.url is not None or options.ca):
         parser.error("--page asks the node on this host, so it takes no URL and no --ca")

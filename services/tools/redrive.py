@@ -27,8 +27,7 @@ class Outcome(TypedDict):
     skipped: dict[int, str]
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet redrive",
         "Publishes dead letters to their origin streams, and deletes each once it is stored there.",
@@ -37,17 +36,31 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("stream", help="the dead letter stream")
     parser.add_argument("--dry-run", action="store_true", help="list the letters and change nothing")
     parser.add_argument("--keep", action="store_true", help="do not delete the letters")
-    parser.add_argument("--to-subject", metavar="SUBJECT", help="publish on this subject of the origin stream")
+    parser.add_argument(
+        "--to-subject",
+        metavar="SUBJECT",
+        help="publish on this subject of the origin, if it sourced the message or its transform cannot be reversed",
+    )
     add_json_option(parser)
     add_connection_options(parser)
     filters = parser.add_argument_group("filters")
-    filters.add_argument("--origin", metavar="STREAM", help="the stream that the letters came from")
-    filters.add_argument("--consumer", metavar="NAME", help="the consumer that gave them up")
-    filters.add_argument("--subject", default=">", help="their subject; wildcards are allowed")
-    filters.add_argument("--reason", choices=CAUSES)
-    filters.add_argument("--first-seq", type=_parse_count, default=1, metavar="N", help="in the dead letter stream")
-    filters.add_argument("--last-seq", type=_parse_count, metavar="N", help="in the dead letter stream")
+    filters.add_argument("--origin", metavar="STREAM", help="only the letters from this stream")
+    filters.add_argument("--consumer", metavar="NAME", help="only those that this consumer gave up")
+    filters.add_argument("--subject", default=">", help="only those with this subject; wildcards are allowed")
+    filters.add_argument("--reason", choices=CAUSES, help="why the consumer gave them up")
+    filters.add_argument(
+        "--first-seq", type=_parse_count, default=1, metavar="N", help="the first sequence in the dead letter stream"
+    )
+    filters.add_argument(
+        "--last-seq", type=_parse_count, metavar="N", help="the last sequence in the dead letter stream"
+    )
     filters.add_argument("--limit", type=_parse_count, metavar="N", help="stop after sending this many")
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     for name in (options.stream, options.origin, options.consumer):
         if name is not None and not (name and is_valid_name(name)):

@@ -16,6 +16,7 @@ import msgspec
 from services.jetstream_node.backup.consumers import encode_archive_head, encode_saved_consumers
 from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.storage.encryption import DecryptionError
+from services.jetstream_node.store_command.arguments import KEY_VARIABLE, build_parser
 from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
 from services.shared.backup.archive import END
 from services.shared.config.errors import ConfigError
@@ -23,11 +24,10 @@ from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.syntax.parser import parse
 from services.shared.engine.native import S2Session
 from services.shared.files.directory_lock import DirectoryLockedError
-from services.shared.process.command_line import ProgressBar, add_json_option, command_parser, format_epilog, print_json
+from services.shared.process.command_line import ProgressBar, print_json
 from services.shared.process.local_nodes import DATA_DIR_VARIABLE
 from services.shared.wire.json_text import encode_json
 
-KEY_VARIABLE: Final = "JS_KEY"
 EXIT_DAMAGED: Final = 1
 EXIT_FAILED: Final = 2
 
@@ -50,41 +50,9 @@ class Report(TypedDict):
     damage: list[str]
 
 
-def _build_parser() -> argparse.ArgumentParser:
-    exit_codes = "0 for an intact store, 1 if damage was found, and 2 if the command failed"
-    parser = command_parser(
-        "natsfleet store",
-        f"Reads the JetStream store of a stopped node without changing it. An encrypted one needs ${KEY_VARIABLE}.",
-        example="natsfleet store verify /var/lib/natsfleet",
-        exit_codes=exit_codes,
-    )
-    commands = parser.add_subparsers(dest="command", required=True)
-    for name, text in (
-        ("inspect", "list the streams"),
-        ("verify", "read every message and check its checksums"),
-        ("export", "write TARGET/ACCOUNT/STREAM for `nats stream restore`"),
-    ):
-        example = f"natsfleet store {name} /var/lib/natsfleet" + " backups" * (name == "export")
-        epilog = format_epilog(example=example, exit_codes=exit_codes)
-        command = commands.add_parser(
-            name, help=text, description=text, epilog=epilog, formatter_class=parser.formatter_class
-        )
-        add_json_option(command)
-        command.add_argument(
-            "store_dir", metavar="DIR", nargs="?", help="the node's store_dir (default: that of the container's node)"
-        )
-        command.add_argument("--stream", help="read only streams with this name")
-        command.add_argument(
-            "--quarantined", action="store_true", help="read the quarantined replicas instead of the live ones"
-        )
-        if name == "export":
-            command.add_argument("target", metavar="TARGET", type=Path)
-    return parser
-
-
 def run_store(argv: list[str]) -> int:
     """Run the subcommand and return the exit code."""
-    parser = _build_parser()
+    parser = build_parser()
     arguments = parser.parse_args(argv)
     if not (directory := arguments.store_dir or os.environ.get(DATA_DIR_VARIABLE)):
         parser.error("the following arguments are required: DIR")

@@ -41,11 +41,21 @@ def collect_router_metrics(report: RouterReport, limit: ObjectLimit, now_s: floa
     expiries = sorted(report.expiries, key=lambda expiry: expiry.time_s)
     soonest = limit.select(expiries, lambda expiry: expiry.warning_s < now_s).kept
     rows = [({"kind": expiry.kind, "name": expiry.name}, expiry.time_s) for expiry in soonest]
-    yield gauge("natsfleet_expiry_time_seconds", "Unix time at which a certificate or JWT expires.", rows)
+    yield gauge(
+        "natsfleet_expiry_time_seconds",
+        "Unix time at which a certificate (CAs included), operator_jwt, account_jwt or leafnode_jwt expires.",
+        rows,
+    )
     rows = [(labels, expiry.warning_s) for (labels, _), expiry in zip(rows, soonest, strict=True)]
-    yield gauge("natsfleet_expiry_warning_time_seconds", "Unix time at which a renewal is overdue.", rows)
+    yield gauge(
+        "natsfleet_expiry_warning_time_seconds",
+        "Unix time at which the renewal of a certificate or JWT is overdue, and CredentialExpiring fires.",
+        rows,
+    )
     expected = [({"remote": name}, 1) for name in report.expected_leafnodes]
-    yield gauge("natsfleet_leafnode_expected", "An edge site that should be connected; always 1.", expected)
+    yield gauge(
+        "natsfleet_leafnode_expected", "1 for each edge site that has joined or is in expected_leafnodes.", expected
+    )
     revoked = [({"remote": name}, 1) for name in report.revoked_leafnodes]
     yield gauge("natsfleet_leafnode_revoked", "An edge site that was revoked within two days; always 1.", revoked)
 
@@ -53,9 +63,11 @@ def collect_router_metrics(report: RouterReport, limit: ObjectLimit, now_s: floa
 def _collect_long_steps(totals: list[LongSteps]) -> Iterator[Metric]:
     rows = [({"role": each.role.removesuffix("_node"), "thread": each.thread}, each) for each in totals]
     steps = [(labels, each.steps) for labels, each in rows]
-    yield counter("natsfleet_long_steps_total", "Steps that kept a shared thread for too long.", steps)
+    yield counter(
+        "natsfleet_long_steps_total", "Long steps, by thread: control_plane, forwarding or stream_worker.", steps
+    )
     durations = [(labels, each.duration_s) for labels, each in rows]
-    yield counter("natsfleet_long_step_seconds_total", "Time spent in long steps.", durations)
+    yield counter("natsfleet_long_step_seconds_total", "CPU and blocked time of long steps.", durations)
 
 
 def collect_replication_metrics(report: JetStreamReport, limit: ObjectLimit) -> Iterator[Metric]:
@@ -80,15 +92,27 @@ def collect_replication_metrics(report: JetStreamReport, limit: ObjectLimit) -> 
         "Encrypted files that failed authentication.",
         encryption.authentication_failures,
     )
-    yield counter("natsfleet_jetstream_elections_total", "Raft elections won by this node.", report.elections)
+    yield counter(
+        "natsfleet_jetstream_elections_total",
+        "Raft elections won by this node, leadership transfers included.",
+        report.elections,
+    )
     stale = [({"reason": "no-leader"}, report.reads.no_leader), ({"reason": "mirror"}, report.reads.mirror)]
-    yield counter("natsfleet_jetstream_stale_reads_total", "Possibly stale direct gets.", stale)
-    yield counter("natsfleet_jetstream_refused_reads_total", "Refused direct gets.", report.reads.refused)
+    yield counter(
+        "natsfleet_jetstream_stale_reads_total",
+        "Direct gets answered as possibly stale, by reason: no-leader or mirror.",
+        stale,
+    )
+    yield counter(
+        "natsfleet_jetstream_refused_reads_total", "Direct gets refused with 503 or 429.", report.reads.refused
+    )
     yield from _collect_raft_connections(limit.select(report.raft_connections).kept)
     yield from _collect_backups(report.backups)
     for meta in report.groups[:1]:
         nodes = [({"node": name}, name in report.reachable) for name in meta.peers]
-        yield gauge("natsfleet_jetstream_node_up", "1 if heartbeats from the node are arriving.", nodes)
+        yield gauge(
+            "natsfleet_jetstream_node_up", "1 while the heartbeats of a member of the meta group arrive.", nodes
+        )
         yield gauge(
             "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", _has_quorum(meta, report)
         )
@@ -98,16 +122,18 @@ def collect_replication_metrics(report: JetStreamReport, limit: ObjectLimit) -> 
 def _collect_raft_connections(connections: list[RaftConnection]) -> Iterator[Metric]:
     rows = [({"remote": each.remote, "cid": str(each.cid)}, each) for each in connections]
     received = [(labels, each.received_bytes) for labels, each in rows]
-    yield counter("natsfleet_raft_connection_received_bytes_total", "Bytes received from a JetStream peer.", received)
+    yield counter("natsfleet_raft_connection_received_bytes_total", "Bytes received over a Raft connection.", received)
     sent = [(labels, each.sent_bytes) for labels, each in rows]
-    yield counter("natsfleet_raft_connection_sent_bytes_total", "Bytes sent to a JetStream peer.", sent)
+    yield counter("natsfleet_raft_connection_sent_bytes_total", "Bytes sent over a Raft connection.", sent)
 
 
 def _collect_backups(backups: list[AccountBackup]) -> Iterator[Metric]:
     ages = [({"account": each.account}, each.age_s) for each in backups if each.has_backup]
     yield gauge("natsfleet_backup_age_seconds", "Time since an account's last good backup.", ages)
     overdue = [({"account": each.account}, each.is_overdue) for each in backups]
-    yield gauge("natsfleet_backup_overdue", "1 if an account's expected backup is missing.", overdue)
+    yield gauge(
+        "natsfleet_backup_overdue", "1 if an account has had no backup within 1.5 times backup_interval.", overdue
+    )
 
 
 def _has_quorum(group: Group, report: JetStreamReport) -> bool:
@@ -130,7 +156,9 @@ def _collect_streams(report: JetStreamReport, limit: ObjectLimit) -> Iterator[Me
     quorum = limit.select(((labels(group), _has_quorum(group, report)) for group in streams), lambda row: not row[1])
     yield gauge("natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum.kept)
     blocked = limit.select(((labels(group), bool(group.move_obstacle)) for group in streams), lambda row: row[1])
-    yield gauge("natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked.kept)
+    yield gauge(
+        "natsfleet_stream_move_blocked", "1 while a move waits for a server that is down or missing.", blocked.kept
+    )
     missing, lags = list[Row](), list[Row]()
     for group in streams:
         if group.replica is not None and group.replica.leader == report.name:
@@ -139,7 +167,7 @@ def _collect_streams(report: JetStreamReport, limit: ObjectLimit) -> Iterator[Me
             missing.append((labels(group), max(group.configured_replicas - current, 0)))
             lags += [(labels(group) | {"replica": name}, follower.lag) for name, follower in followers.items()]
     missing = limit.select(missing, lambda row: row[1] > 0).kept
-    yield gauge("natsfleet_stream_replicas_missing", "Configured replicas that are not current.", missing)
+    yield gauge("natsfleet_stream_replicas_missing", "Configured replicas that are absent or not current.", missing)
     lags = limit.select(sorted(lags, key=lambda row: -row[1]), lambda row: row[1] > LAG_ENTRIES_MAX).kept
     yield gauge("natsfleet_stream_replica_lag_entries", "Follower lag in Raft entries.", lags)
 
@@ -152,7 +180,11 @@ def _collect_disk(disk: Disk) -> Iterator[Metric]:
         ("index_cache_bytes", "Size of the loaded indexes that can be evicted.", disk.index_cache_bytes),
     ):
         yield gauge(f"natsfleet_jetstream_{name}", help_text, value)
-    yield counter("natsfleet_jetstream_index_loads_total", "Index files that were read.", disk.index_loads)
+    yield counter(
+        "natsfleet_jetstream_index_loads_total",
+        "Index files read into the cache; thousands per second mean that it is too small.",
+        disk.index_loads,
+    )
     fsync = disk.fsync
     buckets = [*zip(map(str, fsync.bounds_s), fsync.buckets, strict=True), ("+Inf", fsync.count)]
     yield HistogramMetricFamily("natsfleet_jetstream_fsync_seconds", "Latency of WAL fsyncs.", buckets, fsync.sum_s)

@@ -120,16 +120,16 @@ def _collect_server(views: Views) -> Iterator[Metric]:
 def _collect_clients(views: Views) -> Iterator[Metric]:
     varz = views["varz"]
     yield gauge("natsfleet_connections", "Current client connections.", varz["connections"])
-    yield gauge("natsfleet_connections_max", "Maximum number of client connections allowed.", varz["max_connections"])
+    yield gauge("natsfleet_connections_max", "The max_connections limit.", varz["max_connections"])
     yield gauge("natsfleet_subscriptions", "Subscriptions in all accounts.", varz["subscriptions"])
     yield gauge("natsfleet_route_servers", "Cluster peers with a route to this server.", varz["remotes"])
     yield counter("natsfleet_connections_opened_total", "Client connections accepted.", varz["total_connections"])
     for name, help_text, key in _TRAFFIC:
         client_total = varz[key.replace("_", "_client_")]
         rows: list[Row] = [({"peer": "client"}, client_total), ({"peer": "server"}, varz[key] - client_total)]
-        yield counter(f"natsfleet_{name}_total", f"{help_text}, by peer type.", rows)
+        yield counter(f"natsfleet_{name}_total", f"{help_text}, by peer: client or server.", rows)
     for name, help_text in (
-        ("slow_consumer", "Slow consumers detected."),
+        ("slow_consumer", "Slow consumers, by kind: client, route, gateway or leafnode."),
         ("stale_connection", "Connections closed after unanswered pings."),
     ):
         stats = varz[f"{name}_stats"]
@@ -142,7 +142,7 @@ def _collect_engine(views: Views) -> Iterator[Metric]:
     if engine is None:
         return  # not a natsfleet server
     for name, help_text, key in (
-        ("punts", "Frames deferred to the control plane for a decision.", "punts"),
+        ("punts", "Frames deferred to the control plane for a decision, mostly CONNECT.", "punts"),
         ("flush_stalls", "Times a socket's send buffer filled up with output pending.", "flush_stalls"),
         ("publisher_stalls", "Times a publisher was stalled by a nearly full subscriber buffer.", "stalled"),
         ("events_dropped", "Engine events dropped because the control plane fell behind.", "dropped_events"),
@@ -150,7 +150,7 @@ def _collect_engine(views: Views) -> Iterator[Metric]:
         yield counter(f"natsfleet_engine_{name}_total", help_text, engine[key])
     for name, help_text, key in (
         ("events_waiting", "Engine events queued for the control plane.", "waiting_events"),
-        ("held_output_bytes", "Memory used by output buffered for slow connections.", "stuck_bytes"),
+        ("held_output_bytes", "Memory in outbound buffers, which pending_bytes_max limits.", "stuck_bytes"),
     ):
         yield gauge(f"natsfleet_engine_{name}", help_text, engine[key])
 
@@ -185,7 +185,7 @@ def _collect_accounts(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
     slow = [(labels, row["slow_consumers"]) for labels, row in rows]
     yield counter("natsfleet_account_slow_consumers_total", "Slow consumers in an account.", slow)
     waits = [(labels, row.get("rate_wait_ns", 0) / 1e9) for labels, row in rows]
-    help_text = "Time that the connections of an account have waited for rate limits."
+    help_text = "Time that an account's connections have waited for rate limits; its rate is how many wait on average."
     yield counter("natsfleet_account_rate_limit_wait_seconds_total", help_text, waits)
 
 
@@ -261,7 +261,7 @@ def _collect_processes(processes: Sequence[RoleUsage | Process]) -> Iterator[Met
     for name, help_text, value in (
         ("resident_memory_bytes", "Resident memory of a role.", lambda p: p.resident_bytes),
         ("open_fds", "Open file descriptors of a role.", lambda p: p.open_fds),
-        ("start_time_seconds", "Unix time at which a role's process started.", lambda p: p.started_s),
+        ("start_time_seconds", "Unix time at which a role's process last started.", lambda p: p.started_s),
     ):
         yield gauge(f"natsfleet_process_{name}", help_text, rows(value))
 

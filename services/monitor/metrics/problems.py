@@ -26,12 +26,16 @@ def collect_problem_metrics(
         (_without_empty(cause=each.cause, account=each.account, stream=each.stream, consumer=each.consumer), each.total)
         for each in limit.select(merge_harms([node.harms]), lambda harm: harm.recent > 0).kept
     ]
-    yield counter("natsfleet_harm_total", "What the node has refused, dropped or given up.", harms)
+    yield counter("natsfleet_harm_total", "What the node has refused, dropped, closed or given up, by cause.", harms)
     problems = list[Row]()
     for each in found:
         names = _without_empty(reason=each.reason, account=each.account, stream=each.stream, consumer=each.consumer)
         problems.append(({"kind": each.kind, **names}, 1))
-    yield gauge("natsfleet_problem", "1 for each problem that the node has.", problems or [({}, 0)])
+    yield gauge(
+        "natsfleet_problem",
+        "1 for each problem that the node detects by itself; without any, one series with 0.",
+        problems or [({}, 0)],
+    )
     waits = node.jetstream.waits if node.jetstream else []
     # A consumer that a full list lacks may have waiting messages too.
     idle = [ConsumerWait(StreamName(each["account"], each["stream"]), each["consumer"], 0) for each in durables]

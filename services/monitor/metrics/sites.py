@@ -39,7 +39,11 @@ _STATUS_GAUGES: Final = (
         "Free space on a site's disk.",
         lambda status, _: status.disk_free_bytes if status.disk_total_bytes else None,
     ),
-    _Gauge("unsent_messages", "Messages that the hub has not fetched from a site.", lambda status, _: status.unsent),
+    _Gauge(
+        "unsent_messages",
+        "Messages that the hub has not fetched from a site, as last reported.",
+        lambda status, _: status.unsent,
+    ),
     _Gauge(
         "unsent_age_seconds",
         "Age of a site's oldest unsent message; an upper bound while the site is away.",
@@ -62,7 +66,10 @@ def collect_site_metrics(router: RouterReport, limit: ObjectLimit, now_s: float)
         for site in sites
     ]
     # Not limited, so that a dashboard can list every site.
-    help_text = "0 well, 1 own problems, 2 disk nearly full, 3 duplicate name, 4 disconnected, 5 messages near max_age."
+    help_text = (
+        "The worst that applies: 0 nothing, 1 problems of its own, 2 disk nearly full, 3 duplicate name, "
+        "4 disconnected, 5 unsent messages near max_age."
+    )
     yield gauge("natsfleet_site_trouble", help_text, [(row.labels, int(row.trouble)) for row in rows])
     rows = limit.select(rows, lambda row: row.trouble != Trouble.NONE, kind="site").kept
     versions = [({**row.labels, "version": row.site.version}, 1) for row in rows]

@@ -62,14 +62,14 @@ def collect_stream_metrics(views: Mapping[str, View], limit: ObjectLimit) -> Ite
     incidents = jsz.get("incidents", {})
     for name, help_text, key in (
         ("damaged_replicas", "Replicas with unrepaired damage or read errors.", "damaged_replicas"),
-        ("quarantined_replicas", "Replicas in the quarantine directory.", "quarantined"),
+        ("quarantined_replicas", "Replicas, and blocks of lost messages, in the quarantine directory.", "quarantined"),
         ("groups_without_quorum", "Raft groups on this node that have no quorum.", "groups_without_quorum"),
     ):
         yield gauge(f"natsfleet_jetstream_{name}", help_text, incidents.get(key, 0))
     for key, help_text in (
-        ("recoveries", "Groups recovered after a lost quorum."),
+        ("recoveries", "Groups recovered after a lost quorum; each may have lost its newest messages."),
         ("repaired_messages", "Damaged messages that were replaced with a copy."),
-        ("lost_messages", "Messages that were declared lost because no replica could read them."),
+        ("lost_messages", "Messages that no replica could read, counted on each replica; state.lost lists them."),
     ):
         yield counter(f"natsfleet_jetstream_{key}_total", help_text, incidents.get(key, 0))
     yield from _collect_accounts(jsz.get("account_details", ()), limit)
@@ -135,7 +135,7 @@ def _collect_accounts(accounts: Sequence[View], limit: ObjectLimit) -> Iterator[
         yield gauge(f"natsfleet_account_{name}_bytes", help_text, used)
         limits = [(labels, account[f"reserved_{name}"]) for labels, account in rows]
         limited = [(labels, most) for labels, most in limits if most < UNLIMITED]
-        yield gauge(f"natsfleet_account_{name}_max_bytes", "Limit for an account's streams, if one is set.", limited)
+        yield gauge(f"natsfleet_account_{name}_max_bytes", f"An account's {name} limit, if one is set.", limited)
 
 
 def _collect_streams(streams: Sequence[LabelledView], sites: Container[str]) -> Iterator[Metric]:
@@ -153,7 +153,11 @@ def _collect_streams(streams: Sequence[LabelledView], sites: Container[str]) -> 
         for source in _list_origins(stream)
     ]
     connected = [(labels, not source.problem) for labels, source in sources if _should_be_up(source, sites)]
-    yield gauge("natsfleet_stream_source_up", "1 if a mirror or source is connected to its origin.", connected)
+    yield gauge(
+        "natsfleet_stream_source_up",
+        "1 while a mirror or source receives messages or heartbeats from its origin.",
+        connected,
+    )
     lags = [(labels, source.lag) for labels, source in sources]
     yield gauge("natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)
 
@@ -175,7 +179,9 @@ def _collect_consumers(
         yield gauge(f"natsfleet_consumer_{name}", help_text, rows)
         yield _left_out_gauge(f"consumer_{name}", sum(consumer[key] for _, consumer in left_out))
     floors = [(labels, consumer["ack_floor"]["stream_seq"]) for labels, consumer in durables]
-    yield gauge("natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors)
+    yield gauge(
+        "natsfleet_consumer_ack_floor_sequence", "Stream sequence up to which everything is acknowledged.", floors
+    )
     paused = [(labels, consumer.get("paused", False)) for labels, consumer in durables]
     yield gauge("natsfleet_consumer_paused", "1 while a consumer is paused.", paused)
     sent = [(labels, consumer["delivered"]["consumer_seq"]) for labels, consumer in durables]

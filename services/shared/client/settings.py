@@ -144,7 +144,7 @@ class _Option(NamedTuple):
 
 _OPTIONS: Final = (
     _Option("context", "context", "NATS_CONTEXT", "NAME", "a context of the `nats` CLI, or the path of its file"),
-    _Option("user", "user", "NATS_USER", "NAME", "user name, or a token"),
+    _Option("user", "user", "NATS_USER", "NAME", "user name; without a password, a token"),
     _Option("password", "password", "NATS_PASSWORD", "TEXT", "password"),
     _Option("token", "token", "NATS_TOKEN", "TEXT", "token"),
     _Option("creds", "creds", "NATS_CREDS", "FILE", "credentials file"),
@@ -154,11 +154,19 @@ _OPTIONS: Final = (
     _Option("ca", "ca tlsca", "NATS_CA", "FILE", "CA certificate"),
     _Option("cert", "cert tlscert", "NATS_CERT", "FILE", "client certificate"),
     _Option("key", "key tlskey", "NATS_KEY", "FILE", "key of the client certificate"),
-    _Option("tls_first", "tlsfirst", "NATS_TLSFIRST", "", "start TLS before the server's INFO"),
-    _Option("inbox_prefix", "inbox-prefix", "NATS_INBOX_PREFIX", "SUBJECT", "prefix of reply subjects"),
+    _Option("tls_first", "tlsfirst", "NATS_TLSFIRST", "", "start TLS before the server's INFO, for handshake_first"),
+    _Option(
+        "inbox_prefix", "inbox-prefix", "NATS_INBOX_PREFIX", "SUBJECT", "prefix of reply subjects, in place of _INBOX"
+    ),
     _Option("jetstream_domain", "domain js-domain", "", "NAME", "JetStream domain"),
     _Option("jetstream_api_prefix", "js-api-prefix", "", "SUBJECT", "prefix of an imported JetStream API"),
-    _Option("timeout", "timeout", "NATS_TIMEOUT", "DURATION", "wait for each response (default: 10s)"),
+    _Option(
+        "timeout",
+        "timeout",
+        "NATS_TIMEOUT",
+        "DURATION",
+        f"how long to wait for each response (default: {DEFAULT_TIMEOUT_S:g}s)",
+    ),
 )
 
 
@@ -172,7 +180,7 @@ def add_connection_options(parser: argparse.ArgumentParser, side: str = "", *, a
         *([f"--{side}"] if side else ["--server", "-s"]),
         dest=f"{side}.url",
         metavar="URL",
-        help="[nats|tls://][USER:PASSWORD@]HOST[:PORT],..." + ("" if side else " ($NATS_URL)"),
+        help="[nats|tls://][USER:PASSWORD@]HOST[:PORT],..." + ("" if side else f" ($NATS_URL; default: {DEFAULT_URL})"),
     )
     for option in _OPTIONS:
         flags = [f"--{side}-{flag}" if side else f"--{flag}" for flag in option.flags.split()]

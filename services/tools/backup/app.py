@@ -36,7 +36,7 @@ _UNIT_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
-    parser = _build_parser()
+    parser = build_parser()
     if (index := _find_action(parser, arguments)) is not None:
         action, rest = arguments[index], [*arguments[:index], *arguments[index + 1 :]]
         return _prune(rest) if action == "prune" else _inspect(action, rest)
@@ -54,7 +54,7 @@ def _find_action(parser: argparse.ArgumentParser, arguments: list[str]) -> int |
     return None
 
 
-def _build_parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet backup",
         "Adds a run to a backup of streams, buckets, consumers and the resolver's JWTs. It copies only what has changed, "
@@ -64,7 +64,9 @@ def _build_parser() -> argparse.ArgumentParser:
     )
     add_location_options(parser)
     parser.add_argument(
-        "--all-accounts", action="store_true", help="needs a system user and `fleet { backup_grant: read }`"
+        "--all-accounts",
+        action="store_true",
+        help="all accounts instead of that of the login; needs a system user and `fleet { backup_grant: read }`",
     )
     add_scope_options(parser)
     parser.add_argument("--full", action="store_true", help="copy everything again, and share nothing with other runs")
@@ -95,7 +97,12 @@ def _resolve_scope(options: argparse.Namespace, deployment: Deployment) -> Scope
     return replace(scope, accounts=deployment.accounts)
 
 
-def _inspect(action: str, arguments: list[str]) -> int:
+def build_action_parsers() -> dict[str, argparse.ArgumentParser]:
+    """Return the parsers of the actions, for the reference. argparse cannot tell an action from a location."""
+    return {action: _build_inspect_parser(action) for action in ("list", "verify")} | {"prune": _build_prune_parser()}
+
+
+def _build_inspect_parser(action: str) -> argparse.ArgumentParser:
     parser = command_parser(
         f"natsfleet backup {action}",
         "Lists the runs of a backup, or the streams of one run."
@@ -105,16 +112,10 @@ def _inspect(action: str, arguments: list[str]) -> int:
     )
     add_location_options(parser)
     parser.add_argument("--run", type=parse_count, metavar="N", help="only this run")
-    options = parser.parse_args(arguments)
-
-    def inspect() -> upkeep.ListResult | upkeep.VerifyResult:
-        repository = Repository(open_storage(options), read_passphrase(options.passphrase_file))
-        return (upkeep.list_runs if action == "list" else upkeep.verify)(repository, number=options.run)
-
-    return run_command(parser.prog, inspect, as_json=options.json)
+    return parser
 
 
-def _prune(arguments: list[str]) -> int:
+def _build_prune_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet backup prune",
         "Removes the runs that no --keep option names, and the data that no remaining run has. The newest run stays.",
@@ -129,6 +130,22 @@ def _prune(arguments: list[str]) -> int:
         "--remove", action="append", default=[], type=parse_count, metavar="N", help="remove this run; may be repeated"
     )
     parser.add_argument("--dry-run", action="store_true", help="say what would be removed, and change nothing")
+    return parser
+
+
+def _inspect(action: str, arguments: list[str]) -> int:
+    parser = _build_inspect_parser(action)
+    options = parser.parse_args(arguments)
+
+    def inspect() -> upkeep.ListResult | upkeep.VerifyResult:
+        repository = Repository(open_storage(options), read_passphrase(options.passphrase_file))
+        return (upkeep.list_runs if action == "list" else upkeep.verify)(repository, number=options.run)
+
+    return run_command(parser.prog, inspect, as_json=options.json)
+
+
+def _prune(arguments: list[str]) -> int:
+    parser = _build_prune_parser()
     options = parser.parse_args(arguments)
     retention = upkeep.Retention(options.keep_last, options.keep_within, options.remove)
     if not any(retention):

@@ -31,8 +31,7 @@ from services.tools.backup.upkeep import select_runs
 from services.tools.command import progress, run_command
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet restore",
         "Restores a run of `natsfleet backup`, by default the newest, into the account of the login. A user of the system "
@@ -62,8 +61,14 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--keep-expired", action="store_true", help="turn off max_age and message TTLs")
     parser.add_argument("--replicas", type=int, choices=range(1, 6), help="replica count (default: as in the backup)")
     parser.add_argument("--drop-placement", action="store_true", help="leave out the placement cluster and tags")
-    parser.add_argument("--dry-run", action="store_true", help="make every check, and change nothing")
+    parser.add_argument("--dry-run", action="store_true", help="make every check, print the plan, and change nothing")
     add_connection_options(parser, as_system_user=True)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if options.delete_first and options.existing != "replace":
         parser.error("--delete-first needs --replace")

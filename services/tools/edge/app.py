@@ -16,6 +16,7 @@ from services.shared.config.units import SECOND, DurationError, parse_duration_n
 from services.shared.process.command_line import EXIT_CODES, add_json_option, command_parser, format_epilog
 from services.shared.process.local_nodes import DATA_DIR_VARIABLE
 from services.shared.system.enrolment import AddSite
+from services.shared.wire.edge import NAME_CHARS_MAX
 from services.tools.admin import choose_connection
 from services.tools.command import run_command
 from services.tools.edge import hub
@@ -29,7 +30,7 @@ LIFETIME_MAX_DAYS: Final = 365
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code. `join` replaces this process with the server."""
     split = arguments.index("--") if "--" in arguments and arguments[0] == "join" else len(arguments)
-    options = _build_parser().parse_args(arguments[:split])
+    options = build_parser().parse_args(arguments[:split])
     program = f"natsfleet edge {options.action}"
     if options.action != "join":
         return run_command(program, lambda: asyncio.run(_manage(options)), as_json=options.json)
@@ -45,7 +46,7 @@ def main(arguments: list[str]) -> int:
     os.execv(sys.executable, [*launcher, "server", "-c", config, *arguments[split + 1 :]])
 
 
-def _build_parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet edge",
         "Enrols edge sites. `join` runs at a site. The other actions run beside a node of the hub, or as a system user.",
@@ -67,26 +68,46 @@ def _build_parser() -> argparse.ArgumentParser:
             add_connection_options(action, as_system_user=True)
         return action
 
-    add = add_action("add", "add a site, and print the command that it runs", example="store7 --group shops")
-    add.add_argument("name", metavar="NAME", help="the site's server name and JetStream domain")
+    add = add_action(
+        "add", "create the hub's streams for a site, and print the command that it runs", example="store7 --group shops"
+    )
+    add.add_argument(
+        "name",
+        metavar="NAME",
+        help=f"the site's server name and JetStream domain, of up to {NAME_CHARS_MAX} letters, digits, - and _",
+    )
     add.add_argument(
         "--hub",
         default=os.environ.get(HUB_VARIABLE, ""),
         metavar="HOST:PORT,...",
-        help=f"the leafnode ports as the site reaches them (default: ${HUB_VARIABLE}, or the node's own address)",
+        help=f"the leafnode ports as the site reaches them, or wss:// URLs "
+        f"(default: ${HUB_VARIABLE}, or the node's own address)",
     )
     add.add_argument("--group", default="", help="a group of the hub's edge block, whose rights the site gets as well")
     add.add_argument(
-        "--expires", type=_parse_lifetime, default="24h", metavar="DURATION", help="of the token (default: 24h)"
+        "--expires",
+        type=_parse_lifetime,
+        default="24h",
+        metavar="DURATION",
+        help=f"how long the token is valid (default: %(default)s, at most {LIFETIME_MAX_DAYS}d)",
     )
-    add.add_argument("--replace", action="store_true", help="take the site away from the device that has it")
-    add.add_argument("--no-tls", action="store_true", help="allow a hub that the site cannot verify")
-    add.add_argument("--nats-server", type=Path, metavar="DIR", help="write the files for a site that runs nats-server")
+    add.add_argument("--replace", action="store_true", help="lock out the device that has the site")
+    add.add_argument(
+        "--no-tls",
+        action="store_true",
+        help="allow a leafnode port without TLS, at which the site cannot verify the hub",
+    )
+    add.add_argument(
+        "--nats-server",
+        type=Path,
+        metavar="DIR",
+        help="write the files for a site that runs nats-server, with a key in place of a token",
+    )
     add_action("list", "list the sites and their states", example="--json")
     revoke = add_action("revoke", "disconnect a site, and refuse its key and its token", example="store7")
-    revoke.add_argument("name", metavar="NAME")
+    revoke.add_argument("name", metavar="NAME", help="the site")
     group = add_action("group", "move a site to another group", example="store7 shops")
-    group.add_argument("name", metavar="NAME")
+    group.add_argument("name", metavar="NAME", help="the site")
     group.add_argument("group", metavar="GROUP", help='a group of the edge block, or "" for none')
     join = add_action(
         "join", "enrol this machine and run its server, with any flags after --", example="TOKEN -- -p 4225"
@@ -98,7 +119,11 @@ def _build_parser() -> argparse.ArgumentParser:
         default=Path(os.environ.get(DATA_DIR_VARIABLE) or "data"),
         help=f"for the site's key, configuration and streams (default: ${DATA_DIR_VARIABLE}, or ./data)",
     )
-    join.add_argument("--no-start", action="store_true", help="only write the files")
+    join.add_argument(
+        "--no-start",
+        action="store_true",
+        help=f"only write the files; `natsfleet server -c DIR/{SITE_FILE}` then runs the site",
+    )
     return parser
 
 

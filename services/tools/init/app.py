@@ -23,21 +23,28 @@ from services.tools.init.directory import (
 from services.tools.init.operator import create_operator
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet init",
         "Generates DIR/secrets and DIR/edge-secrets. A later run keeps all keys and passwords.",
         example="natsfleet init /etc/natsfleet --routes a:6222,b:6222,c:6222 --leafnodes a:7422,b:7422,c:7422",
     )
-    parser.add_argument("directory", metavar="DIR", type=Path)
-    parser.add_argument("--routes", required=True, type=_parse_addresses, help="HOST:PORT,... of the cluster listeners")
+    parser.add_argument("directory", metavar="DIR", type=Path, help="the directory for the secrets")
     parser.add_argument(
-        "--leafnodes", required=True, type=_parse_addresses, help="HOST:PORT,... of the leafnode listeners"
+        "--routes", required=True, type=_parse_addresses, metavar="HOST:PORT,...", help="the cluster listeners"
+    )
+    parser.add_argument(
+        "--leafnodes", required=True, type=_parse_addresses, metavar="HOST:PORT,...", help="the leafnode listeners"
     )
     parser.add_argument("--host", action="append", default=[], help="additional host name for the hub's certificate")
     parser.add_argument("--operator", action="store_true", help="also create an operator, accounts and users")
     add_json_option(parser)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
 
     def run() -> dict[str, str]:

@@ -45,8 +45,7 @@ class SecretState(TypedDict):
     other_user: str
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet secret",
         "Rewrites the files of `natsfleet init` for one step in the replacement of a secret. It touches no node.",
@@ -61,6 +60,12 @@ def main(arguments: list[str]) -> int:
         help="stage: derive the value from 64 hex digits on stdin, to share it among hosts",
     )
     add_json_option(parser)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
 
     def run() -> SecretState:

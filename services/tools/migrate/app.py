@@ -36,8 +36,7 @@ class _Logins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"
     target: ConnectionSettings = ConnectionSettings()
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet migrate",
         "Moves streams, buckets and consumers to natsfleet. "
@@ -46,7 +45,11 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--accounts", metavar="FILE", type=Path, help="JSON with both logins of each account to move")
     parser.add_argument(
-        "--stream", action="append", default=[], type=_parse_name, help="migrate only this stream; may be repeated"
+        "--stream",
+        action="append",
+        default=[],
+        type=_parse_name,
+        help="migrate only this stream; may be repeated. Move a mirror or source together with its origin",
     )
     parser.add_argument(
         "--replicas", type=int, choices=range(1, 6), help="replica count on the target (default: as on the source)"
@@ -55,10 +58,18 @@ def main(arguments: list[str]) -> int:
         "--drop-placement", action="store_true", help="leave out the source's placement cluster and tags"
     )
     parser.add_argument(
-        "--ack-wait", type=float, default=5.0, metavar="SECONDS", help="time to wait for outstanding acks (default: 5)"
+        "--ack-wait",
+        type=float,
+        default=5.0,
+        metavar="SECONDS",
+        help="time to wait for outstanding acks at the cut-over (default: %(default)g)",
     )
     parser.add_argument(
-        "--state", type=Path, default=Path("natsfleet-migrate.json"), help="state file (default: %(default)s)"
+        "--state",
+        metavar="FILE",
+        type=Path,
+        default=Path("natsfleet-migrate.json"),
+        help="state file, one for each account or set of streams (default: %(default)s)",
     )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--copy-only", action="store_true", help="stop before the cut-over; the source is not changed")
@@ -67,6 +78,12 @@ def main(arguments: list[str]) -> int:
     add_json_option(parser)
     for side in ("from", "to"):
         add_connection_options(parser, side)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if options.back and options.copy_only:
         parser.error("--back cannot be combined with --copy-only")

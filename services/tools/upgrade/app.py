@@ -18,14 +18,13 @@ from services.tools.upgrade.secret_change import SECRETS, SecretChange
 from services.tools.upgrade.systemd import Systemd
 
 
-def main(arguments: list[str]) -> int:
-    """Run the command and return the exit code."""
+def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "rolling-upgrade",
         "Changes the build, the settings or a secret of a cluster, one node at a time. Run it again to resume.",
         example="rolling-upgrade compose --to natsfleet:next --dry-run",
     )
-    parser.add_argument("deployment", choices=("compose", "systemd", "processes"))
+    parser.add_argument("deployment", choices=("compose", "systemd", "processes"), help="how the nodes run")
     goal = parser.add_mutually_exclusive_group(required=True)
     goal.add_argument("--to", metavar="BUILD", help="an image, a virtual environment, or a natsfleet executable")
     goal.add_argument(
@@ -35,7 +34,7 @@ def main(arguments: list[str]) -> int:
         "--replace-secret", choices=SECRETS, help="use a new route password, edge password or system user"
     )
     goal.add_argument("--retire-secret", choices=SECRETS, help="stop accepting the value that was replaced")
-    goal.add_argument("--rollback", action="store_true", help="undo the last change")
+    goal.add_argument("--rollback", action="store_true", help="undo the last change, starting with a failed node")
     goal.add_argument("--finalize", action="store_true", help="allow the newest stored format; rules out a rollback")
     parser.add_argument(
         "--node",
@@ -50,9 +49,13 @@ def main(arguments: list[str]) -> int:
         type=float,
         default=600,
         metavar="SECONDS",
-        help="timeout of each wait for the cluster (default: 600)",
+        help="timeout of each wait for the cluster (default: %(default)s)",
     )
-    parser.add_argument("--restart", action="store_true", help="restart every node, even if nothing seems to differ")
+    parser.add_argument(
+        "--restart",
+        action="store_true",
+        help="with --to or --apply: restart every node, even if nothing seems to differ",
+    )
     parser.add_argument(
         "--allow-change",
         action="append",
@@ -60,21 +63,35 @@ def main(arguments: list[str]) -> int:
         metavar="NAME",
         help="make a change that was refused as a possible accident; the refusal gives its name",
     )
-    parser.add_argument("--allow-r2-pause", action="store_true", help="allow R2 groups to pause during a restart")
+    parser.add_argument(
+        "--allow-r2-pause", action="store_true", help="allow R2 groups to lose their quorum during a restart"
+    )
     parser.add_argument(
         "--allow-memory-loss", action="store_true", help="allow R1 memory streams to lose their messages"
     )
     parser.add_argument(
-        "--skip-config-check", action="store_true", help="do not run `-t` of the new build before nodes are stopped"
+        "--skip-config-check",
+        action="store_true",
+        help="do not run `-t` of the new build first, as when it needs variables that the running node lacks",
     )
     parser.add_argument(
-        "--state", type=Path, default=Path("rolling-upgrade.json"), help="state file (default: %(default)s)"
+        "--state",
+        metavar="FILE",
+        type=Path,
+        default=Path("rolling-upgrade.json"),
+        help="state file (default: %(default)s)",
     )
     parser.add_argument(
-        "--link", default="/opt/natsfleet", help="systemd: the link to the build (default: %(default)s)"
+        "--link", metavar="PATH", default="/opt/natsfleet", help="systemd: the link to the build (default: %(default)s)"
     )
     parser.add_argument("--sudo", action="store_true", help="systemd: run commands through sudo")
     add_json_option(parser)
+    return parser
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if options.node and options.deployment == "compose":
         parser.error("compose takes no --node")

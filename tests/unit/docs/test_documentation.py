@@ -16,6 +16,7 @@ from services.shared.config.schema.unsupported import UNSUPPORTED
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = sorted([*ROOT.glob("*.md"), ROOT / "tests" / "README.md", *(ROOT / "docs").rglob("*.md")])
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+FLAG = re.compile(r"--\w+(?:-\w+)*")
 
 
 def read_help(*subcommand: str) -> str:
@@ -50,29 +51,31 @@ def read_section(heading: str) -> str:
 
 @pytest.mark.parametrize("subcommand", [*TOOLS, "status", "store export"])
 def test_reference_matches_help(subcommand: str) -> None:
-    words = subcommand.split()
-    section = read_section(words[0])
-    flag = re.compile(r"--\w+(?:-\w+)*")
-    usage = read_help(*words)
-    if subcommand == "edge":  # each action has options of its own
-        usage += "".join(read_help("edge", action) for action in re.findall(r"^    ([a-z]+) ", usage, re.MULTILINE))
-    assert "example:" in usage and "The exit code is" in usage and "--json" in usage
-    expected = set(flag.findall(usage)) - {"--help", "--json"}
-    if "-inbox-prefix" in usage:  # the page lists the connection flags once, without the side that `migrate` adds
-        shared = set(flag.findall(read_section("Connection options")))
-        if subcommand not in ("admin", "backup", "edge", "restore"):
-            shared.remove("--local")
-        sides = ("--from-", "--to-") if subcommand == "migrate" else ("--",)
-        wanted = {side + name[2:] for side in sides for name in shared}
-        assert wanted - expected <= {side + name for side in sides if side != "--" for name in ("server", "no-context")}
-        expected -= wanted
-    assert set(flag.findall(section)) == expected
+    """The generator reads the parser that a module offers, whereas this runs the command."""
+    usage = read_help(*subcommand.split())
+    assert "example:" in usage and "The exit code is" in usage
+    assert "--json" in (read_help("edge", "list") if subcommand == "edge" else usage)
+    documented = read_section(subcommand.partition(" ")[0]) + read_section("Connection options")
+    flags = {re.sub(r"^--(from|to)-(?!subject)", "--", flag) for flag in FLAG.findall(usage)}
+    assert flags - {"--help", "--json"} <= set(FLAG.findall(documented))
 
 
 def test_reference_lists_fleet_options() -> None:
     section = (ROOT / "docs/reference.md").read_text().partition("## The fleet block\n")[2].partition("\n#")[0]
     keys = {field.removesuffix("_ns") for field in FleetOptions.__struct_fields__}
     assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == keys
+
+
+def test_metrics_page_has_each_metric_that_the_code_names() -> None:
+    """The generator misses a metric if its collector does not run for spec/metrics_sample.json."""
+    page = (ROOT / "docs/metrics.md").read_text()
+    rows = set(re.findall(r"^\| `(natsfleet_\w+)", page, re.MULTILINE))
+    source = "".join(path.read_text() for path in (ROOT / "services/monitor/metrics").glob("*.py"))
+    names = re.findall(r'"(natsfleet_[\w{}.]+)"', source)
+    assert names
+    for name in names:
+        assert any(re.fullmatch(re.sub(r"\{.*?\}", ".+", name), row) for row in rows), name
+    assert set(re.findall(r"natsfleet_\w+", page)) == rows
 
 
 def test_compatibility_lists_unsupported_options() -> None:

@@ -1,4 +1,4 @@
-"""Check the Python and Rust code that `spec/generate.py` writes."""
+"""Check the code and the reference pages that `spec/generate.py` writes."""
 
 from __future__ import annotations
 
@@ -22,6 +22,19 @@ def generate(root, *arguments):
     return subprocess.run([sys.executable, root / "spec/generate.py", *arguments], capture_output=True, text=True)
 
 
+def copy_sources(target, *, with_engine=False):
+    for folder in ("spec", "engine", "services", "deploy/helm", "docs"):
+        shutil.copytree(ROOT / folder, target / folder, ignore=shutil.ignore_patterns("target", "*.so", "corpus"))
+    shutil.copy(ROOT / "pyproject.toml", target)
+    for library in (ROOT / "services").rglob("*.so") if with_engine else ():
+        (target / library.relative_to(ROOT)).symlink_to(library)
+
+
+def replace_text(path, old, new):
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
 def test_generated_files_are_up_to_date() -> None:
     result = generate(ROOT, "--check")
     assert (result.returncode, result.stderr) == (0, "")
@@ -36,15 +49,47 @@ def test_generated_files_are_up_to_date() -> None:
     ids=["python", "rust"],
 )
 def test_field_on_one_side_fails_the_check(tmp_path, path, pattern, field, outdated) -> None:
-    for folder in ("spec", "engine", "services", "deploy/helm"):
-        shutil.copytree(ROOT / folder, tmp_path / folder, ignore=shutil.ignore_patterns("target", "*.so", "corpus"))
-    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    copy_sources(tmp_path)
     changed, count = re.subn(pattern, lambda found: found[0] + field, (tmp_path / path).read_text(), count=1)
     assert count == 1
     (tmp_path / path).write_text(changed)
     result = generate(tmp_path, "--check")
     assert result.returncode == 1
     assert result.stderr.splitlines() == [f"{each} is out of date: run python spec/generate.py" for each in outdated]
+
+
+def test_build_checks_the_code_before_the_engine_is_compiled(tmp_path) -> None:
+    copy_sources(tmp_path)
+    arguments = re.search(r"spec/generate.py (.*)", (ROOT / "Makefile").read_text())[1].split()
+    result = generate(tmp_path, *arguments)
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_reference_follows_the_code(tmp_path) -> None:
+    copy_sources(tmp_path, with_engine=True)
+    config = tmp_path / "services/shared/config"
+    replace_text(config / "schema/fleet.py", "ROUTERS_MAX: Final = 64", "ROUTERS_MAX: Final = 77")
+    replace_text(config / "options/node.py", "routers: int = 1", "routers: int = 3")
+    replace_text(config / "reload/diff.py", "str(options.fleet.routers)", '""')
+    replace_text(tmp_path / "services/tools/upgrade/app.py", "default=600", "default=45")
+    replace_text(tmp_path / "services/monitor/metrics/native.py", '{"path": path}', '{"page": path}')
+    result = generate(tmp_path, "--check")
+    assert result.returncode == 1
+    assert [line.split()[0] for line in result.stderr.splitlines()] == ["docs/reference.md", "docs/metrics.md"]
+    assert generate(tmp_path).returncode == 0
+    reference = (tmp_path / "docs/reference.md").read_text()
+    assert re.search(r"`routers` \| number \| 3 \| yes \| .* up to 77\.", reference)
+    assert re.search(r"`--timeout SECONDS` .*default: 45", reference)
+    assert "`natsfleet_http_requests_total{page}`" in (tmp_path / "docs/metrics.md").read_text()
+
+
+def test_option_without_a_description_fails_the_check(tmp_path) -> None:
+    copy_sources(tmp_path, with_engine=True)
+    options = tmp_path / "services/shared/config/options/node.py"
+    options.write_text(re.sub(r'(?s)(    routers: int = 1\n)    """.*?"""\n', r"\1", options.read_text()))
+    result = generate(tmp_path, "--check")
+    assert result.returncode == 1
+    assert "give the field FleetOptions.routers a docstring" in result.stderr
 
 
 def test_errors_map_to_close_reasons() -> None:

@@ -28,11 +28,15 @@ class StreamDeclaration(Struct, frozen=True, kw_only=True):
 
 
 class SiteGrant(Struct, frozen=True, kw_only=True):
-    """What a site may do at the hub. `mirror` has the names of streams."""
+    """What a site may do at the hub."""
 
     publish: tuple[str, ...] = ()
+    """The subjects on which a site may send to the hub."""
     subscribe: tuple[str, ...] = ()
+    """The subjects on which it may receive from the hub."""
     mirror: tuple[str, ...] = ()
+    """The hub's streams that a site may mirror, besides those of the template. They must have limits retention. A
+    bucket's stream is `KV_NAME`."""
 
 
 class SiteStream(Struct, frozen=True):
@@ -48,13 +52,21 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     """`fleet { edge }`. Its texts may contain a placeholder for the site's name."""
 
     account: str = "$G"
+    """The account of all sites, which needs JetStream. In operator mode, give its public key or the name in a
+    preloaded JWT."""
     ca_file: str = ""
-    """The CA with which a site verifies the leafnode listener. Without one, the site uses its system's roots."""
+    """The CA of the leafnode port's certificate, which a token carries to the site. With none or `""`, the site uses
+    its system's roots."""
     grant: SiteGrant = SiteGrant()
     groups: Mapping[str, SiteGrant] = {}
+    """Further `publish`, `subscribe` and `mirror` for the sites of a group, as in `groups { NAME { ... } }`."""
     sites: Mapping[str, SiteGrant] = {}
+    """The same for single sites."""
     streams: tuple[SiteStream, ...] = ()
+    """The template: [declarations](docs/reference.md#declared-streams) for every site, without `account`. A `mirror`
+    names a stream of the hub."""
     buckets: tuple[SiteStream, ...] = ()
+    """The same for buckets. The whole template may have `TEMPLATE_BYTES_MAX` as JSON."""
 
     @property
     def template(self) -> tuple[SiteStream, ...]:

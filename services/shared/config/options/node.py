@@ -69,8 +69,12 @@ class RoleLinkOptions(Struct, frozen=True, kw_only=True):
     """How separately started roles reach the router. It listens on `listen` if that is set, otherwise on `address`."""
 
     address: LinkAddress | None = None
+    """Where separately started roles reach the router: `"HOST:PORT"` or `"unix:PATH"`. Without it, they use an
+    abstract Unix socket."""
     listen: LinkAddress | None = None
+    """Where the router listens for them, if not at `address`."""
     token: str = ""
+    """A secret of at least `TOKEN_CHARS_MIN` characters, required over TCP or between different users."""
 
     __repr__ = repr_without("token")
 
@@ -87,16 +91,21 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     """`fleet { console { ... } }`."""
 
     login: bool | None = None
-    """None leaves the choice to the command: only `up` offers the login."""
+    """Offers the [console's login](docs/howto/console.md#log-in) over HTTPS and from loopback. If it is not set,
+    only `up` offers the login."""
     server: str = ""
-    """A URL with the name in the client port's certificate, for a monitor that must verify its router."""
+    """A URL with the name in the client port's certificate, so that a [separate
+    monitor](docs/howto/expose-the-console.md#containers-and-separate-roles) can verify it."""
     ca_file: str = ""
+    """The CA with which a separate monitor verifies the client port's certificate."""
     trusted_proxies: tuple[str, ...] = ()
-    """The networks whose `X-Forwarded-For` and `X-Forwarded-Proto` headers count."""
+    """The addresses or networks of the [reverse proxies](docs/howto/expose-the-console.md#behind-nginx) whose
+    `X-Forwarded-For` and `X-Forwarded-Proto` headers count."""
     require_login: bool = False
-    """Names and statistics need a login too."""
+    """[Names and statistics need a login](docs/howto/expose-the-console.md#require-a-login) too. It turns `login`
+    on."""
     scrapers: tuple[str, ...] = ()
-    """The networks that may read the monitoring endpoints in spite of `require_login`."""
+    """The addresses or networks that may read the monitoring endpoints in spite of `require_login`."""
 
 
 BackupGrant: TypeAlias = Literal["none", "read", "restore"]
@@ -106,9 +115,14 @@ class OtlpOptions(Struct, frozen=True, kw_only=True):
     """The `otlp` block: where the monitor sends spans, and for which percentage of the sampled messages."""
 
     endpoint: str = ""
+    """The URL of the collector to which the monitor [exports
+    spans](docs/howto/trace-and-audit.md#export-spans-to-opentelemetry)."""
     sampling: int = 100
+    """The percentage of the sampled messages whose spans it exports."""
     headers: Mapping[str, str] = MappingProxyType({})
+    """HTTP headers for the collector."""
     ca_file: str = ""
+    """The CA of the collector's certificate."""
 
     __repr__ = repr_without("headers")
 
@@ -117,55 +131,79 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
     routers: int = 1
-    """Number of router processes. They share the client port."""
+    """Router processes that share the client port, up to `ROUTERS_MAX`. The server's `max_connections` applies to
+    each, and account limits to all together. A node with several cannot have a `gateway` block."""
     pending_bytes_max: int = 0
-    """Limit on the total size of outbound buffers; 0 means a quarter of the machine's memory."""
+    """Limit on all outbound buffers; 0 means a quarter of the memory. A router that reaches its share closes the
+    connections whose backlog is at least the average, as slow consumers."""
     index_cache_bytes: int = 0
-    """Limit on the loaded indexes of file streams; 0 means a thirty-second of the machine's memory, up to 64 MiB."""
+    """Limit on the [loaded indexes](docs/howto/containers.md#memory) of all file streams; 0 means a thirty-second of
+    the memory, up to 64 MiB."""
     engine_threads: int = 0
-    """Engine threads per router; 0 means two, or one on a single-CPU machine."""
+    """Threads per router, up to `ENGINE_THREADS_MAX`. One forwards and the rest do socket I/O. 0 means two, or one
+    with fewer than two CPUs per router."""
     stream_workers: int = 0
-    """Threads that apply entries and deliver messages; 0 means half of the CPU limit, from 1 to 8."""
+    """Threads that store and deliver the messages of different streams, up to `ENGINE_THREADS_MAX`. 0 means half of
+    the usable cores or of the cgroup's quota, whichever is less, from 1 to 8."""
     long_step_ns: int = SECOND // 4
-    """A step of a shared thread that uses this much CPU time is logged and counted."""
+    """A step of a shared thread that uses this much CPU time is [logged and
+    counted](docs/howto/observe.md#long-steps)."""
     data_dir: str = ""
+    """Holds the readiness files in `run/`, which otherwise go under `TMPDIR`. With `up`, it defaults to `./data` and
+    is the default `store_dir`."""
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""
-    """Like `authorization { token }`, which cannot be combined with a user of the system account."""
+    """Like `authorization { token }`, but allows a system user with an nkey. It cannot be combined with
+    `authorization`, `no_auth_user` or an operator, and overrides `--auth` with a warning."""
     auto_finalize: bool = False
-    """Switch to the newest stored format as soon as all nodes can read it."""
+    """Switches to the newest [stored format](docs/formats.md) once all nodes can read it, which rules out a
+    rollback. It needs no system user."""
     reload_certificates: bool = False
-    """Apply the files of the `tls` blocks when they change."""
+    """Applies the files of the `tls` blocks [when they change](docs/howto/renew-certificates.md)."""
     monitor_hub: bool = False
-    """A leafnode's monitoring port also shows the servers behind its hub connection."""
+    """Lets a leafnode's monitoring port show the servers behind its hub, if they share the system account."""
     expected_leafnodes: frozenset[str] = frozenset()
     """The server names of the edge sites whose absence is a problem, even if they have never connected."""
     metrics_objects_max: int = METRICS_OBJECTS_MAX
-    """How many objects of each kind have series in `/metrics`, besides those that are in trouble."""
+    """How many objects of each kind [have series](docs/metrics.md#the-limit-on-series), besides those in trouble."""
     otlp: OtlpOptions | None = None
     console: ConsoleOptions = ConsoleOptions()
     trust_local_programs: bool = True
-    """The monitor infers from /proc that a request is local. A release that does not know this key ignores it in an
-    earlier `fleet` block, whereas in `console` it would ignore that whole block."""
+    """Lets the monitor [infer that a script of the server's user is
+    local](docs/howto/expose-the-console.md#who-can-log-in). The production configurations turn it off.
+
+    A release that does not know this key ignores it in an earlier `fleet` block, whereas in `console` it would
+    ignore that whole block."""
     log_format: str = "text"
+    """`json` writes each [log line](docs/howto/observe.md#logs) as an object."""
     account_server: AccountServerOptions | None = None
-    """The resolver's HTTP listener."""
+    """An [HTTP listener](docs/howto/run-with-operators.md#serve-accounts-over-http) for account JWTs, with the API
+    of nats-account-server."""
     restrict_reads: frozenset[str] = frozenset()
-    """The accounts whose stream reads obey their users' subscribe permissions."""
+    """The accounts whose [stream reads obey subscribe permissions](docs/howto/restrict-stream-reads.md): names, or
+    public keys in operator mode."""
     backup_grant: BackupGrant = "none"
-    """What the system account may do with the streams of all accounts. `restore` includes `read`."""
+    """`read` lets the system account [back up all
+    accounts](docs/howto/back-up-and-restore.md#back-up-all-accounts-to-s3-encrypted), and `restore` also lets it
+    restore them."""
     backup_interval_ns: int = 0
-    """How often each account with streams is expected to be backed up, or 0."""
+    """How often [backups are expected](docs/howto/back-up-and-restore.md#watch-the-backups)."""
     stream_sync_intervals: bool = True
-    """Streams may choose to acknowledge messages before they are synced."""
+    """Lets streams [acknowledge before the fsync](docs/howto/choose-guarantees.md), with `persist_mode: async` or
+    their metadata."""
     local_reads: bool = False
-    """A replica answers gets without asking the others, unless the stream chooses otherwise."""
+    """Replicas [answer gets from their own copy](docs/howto/choose-guarantees.md#read-from-the-local-replica),
+    unless a stream chooses otherwise."""
     streams: tuple[StreamDeclaration, ...] = ()
+    """[Streams](docs/reference.md#declared-streams) that the server creates and updates."""
     buckets: tuple[StreamDeclaration, ...] = ()
+    """Key-value buckets that the server creates and updates."""
     edge: EdgeOptions | None = None
-    """Set on a hub that enrols edge sites."""
+    """The streams and rights of [enrolled edge sites](docs/reference.md#edge-sites). `false` withdraws the block of
+    an earlier file."""
     template_file: str = ""
-    """The included file in which an enrolled site keeps the declarations that its hub sends."""
+    """The included file in which an enrolled site keeps its hub's template. `edge join` sets it. With `""`, the site
+    takes no later template."""
 
     __repr__ = repr_without("client_token")
 

@@ -123,3 +123,6 @@ _RULES: Final = table(
     ("streams", "streams", partial(_template, are_buckets=False)),
     ("buckets", "buckets", partial(_template, are_buckets=True)),
 )
+
+RULES_BY_BLOCK: Final = {EdgeOptions: _RULES}
+"""The reference has a row for each key, with the docstring of its field."""

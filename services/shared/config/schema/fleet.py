@@ -279,3 +279,11 @@ _RULES: Final = table(
     ("edge", "edge", _edge),
     ("template_file", "template_file", string),
 )
+
+RULES_BY_BLOCK: Final = {
+    FleetOptions: _RULES,
+    ConsoleOptions: _CONSOLE_RULES,
+    OtlpOptions: _OTLP_RULES,
+    RoleLinkOptions: _LINK_RULES,
+}
+"""The reference has a row for each key of these blocks, with the docstring of its field. Any other block has one row."""

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as read_openmetrics
@@ -154,38 +152,6 @@ def test_each_object_that_an_alert_is_about_has_its_series() -> None:
         "stream_replica_lag_entries",
     ]
     assert {name: series.count(f"natsfleet_{name}") for name in metrics} == dict.fromkeys(metrics, len(names))
-
-
-def test_every_metric_is_documented() -> None:
-    varz, jsz = load_recorded_page("varz-tls-ws-mqtt"), load_recorded_page("jsz-single-consumers-config-raft")
-    account = jsz["account_details"][0] | {"reserved_memory": 1, "reserved_storage": 1}
-    account["stream_detail"][0] |= {"cluster": {}, "mirror": {"name": "ORIGIN", "lag": 0}}
-    nodez = {
-        "version": "1",
-        "has_jetstream": True,
-        "processes": [],
-        "expiries": [{"kind": "certificate", "name": "a.pem", "time_s": 1}],
-        "unreachable_routes": [],
-        "expected_leafnodes": ["shop"],
-        "revoked_leafnodes": ["stolen"],
-        "harms": [{"cause": "dropped", "total": 1, "recent": 1, "since_s": 1, "last_s": 1}],
-        "leaf_remotes": 0,
-        "leaf_remotes_connected": 0,
-        "long_steps": [{"role": "router", "thread": "forwarding", "steps": 1, "duration_s": 0.3}],
-    }
-    site = {"name": "shop", "account": "A", "ip": "10.0.0.1", "reason": "", "since_s": 1}
-    nodez["connected_leafnodes"] = [site | {"status": {"version": "1", "disk_total_bytes": 9, "disk_free_bytes": 5}}]
-    replica = {"leader": "a", "followers": [{"name": "b", "is_current": True}]}
-    group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica}
-    groupz = {"name": "a", "reachable": {}, "groups": [group, group | {"stream": "S"}]}
-    groupz["raft_connections"] = [{"remote": "b", "cid": 5, "received_bytes": 1, "sent_bytes": 2}]
-    groupz["backups"] = [{"account": "A", "age_s": 1, "has_backup": True, "is_overdue": False}]
-    mqtt = ("connections", "received_qos0", "received_qos1", "received_qos2", "store_failures", "protocol_errors")
-    expvarz = {"engine": ENGINE, "mqtt": dict.fromkeys(mqtt, 0)}
-    samples = scrape(varz=varz, jsz=jsz | {"account_details": [account]}, nodez=nodez, groupz=groupz, expvarz=expvarz)
-    names = {re.sub(r"_(bucket|count|sum)$", "", name) for name, _ in samples}
-    page = (Path(__file__).parents[4] / "docs" / "metrics.md").read_text(encoding="utf-8")
-    assert set(re.findall(r"`(natsfleet_\w+)`", page)) == names
 
 
 def test_both_formats_have_equal_samples() -> None:

@@ -1,0 +1,97 @@
+"""Renders the commands of docs/reference.md from their argument parsers."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Iterator
+from importlib import import_module
+
+from reference_tables import render_table
+
+from services.cli.main import TOOLS, USAGE
+from services.shared.client.settings import add_connection_options
+from services.shared.process.command_line import EXIT_CODES
+
+MODULES = {**TOOLS, "status": "services.cli.status", "store": "services.jetstream_node.store_command.arguments"}
+"""The module of each command. It has `build_parser`, and `build_action_parsers` if that parser lacks its actions."""
+HEADINGS = ("Argument", "Meaning")
+_CODE = re.compile(
+    r"`[^`]*`|(?<![\w-])(\$[A-Z_]+|--[a-z][a-z-]*|[\w$/.\[\]:|@-]*[_\[>][\w$/.\[\]:|@,>-]*[\w\]>](?:,\.{3})?)"
+)
+
+
+def render_commands() -> dict[str, str]:
+    """Return the Markdown of each part, by its name."""
+    connection = argparse.ArgumentParser(add_help=False)
+    add_connection_options(connection, as_system_user=True)
+    entries = re.findall(r"^  (\S+)(.*\n(?:   .*\n)*)", USAGE, re.MULTILINE)
+    listing = "".join(f"{name}{rest}".replace("\n  ", "\n") for name, rest in entries if name not in MODULES)
+    return {
+        "commands without a parser": f"```text\n{listing}```",
+        "connection options": render_table(
+            HEADINGS, [row for action in connection._actions for row in _describe(connection, action)]
+        ),
+        **{f"command {name}": _render_command(name) for name in MODULES},
+    }
+
+
+def _render_command(name: str) -> str:
+    module = import_module(MODULES[name])
+    parser: argparse.ArgumentParser = module.build_parser()
+    actions = getattr(module, "build_action_parsers", dict)()
+    for argument in parser._actions:
+        if isinstance(argument, argparse._SubParsersAction):
+            actions |= argument.choices
+    rows = _list_rows(parser)
+    action_rows = {action: _list_rows(each) for action, each in actions.items()}
+    first = next(iter(action_rows.values()), [])
+    rows += [row for row in first if row not in rows and all(row in others for others in action_rows.values())]
+    shared = list(rows)
+    for action, each in actions.items():
+        rows.append((f"**`{_format_synopsis(action, each)}`**", _format_text(each.description or "")))
+        rows += [row for row in action_rows[action] if row not in shared]
+    exit_codes = " ".join((parser.epilog or "").rpartition("\n\n")[2].split())
+    text = f"`{_format_synopsis(f'natsfleet {name}', parser)}`: {_format_text(parser.description or '')}"
+    return f"{text}{'' if EXIT_CODES in exit_codes else f' {exit_codes}'}\n\n{render_table(HEADINGS, rows)}"
+
+
+def _list_rows(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:
+    """Return the rows of the arguments, except for those that the page describes once for all commands."""
+    groups = [group for group in parser._action_groups if not (group.title or "").startswith("connection")]
+    arguments = [each for group in groups for each in group._group_actions if each.dest not in ("help", "json")]
+    return [row for each in arguments for row in _describe(parser, each)]
+
+
+def _describe(parser: argparse.ArgumentParser, argument: argparse.Action) -> Iterator[tuple[str, str]]:
+    if isinstance(argument, argparse._SubParsersAction):
+        return
+    if not argument.help:
+        raise ValueError(f"{parser.prog}: give the argument {argument.dest} a help text")
+    text = argument.help % vars(argument)
+    choices = [str(choice) for choice in argument.choices or ()]
+    if choices and text.startswith(f"{choices[0]}: "):
+        parts = re.split(rf"(?:^|\. )({'|'.join(choices)}): ", text)[1:]
+        yield from ((f"`{choice}`", _format_text(part)) for choice, part in zip(parts[::2], parts[1::2], strict=True))
+        return
+    value = "" if argument.nargs == 0 else "|".join(choices) or _name_value(argument)
+    first, *aliases = argument.option_strings or [""]
+    names = ", ".join(f"`{name}`" for name in (f"{first} {value}".strip(), *aliases))
+    yield names, _format_text(text) + (" (required)" if argument.required and argument.option_strings else "")
+
+
+def _name_value(argument: argparse.Action) -> str:
+    if isinstance(argument, argparse._SubParsersAction):
+        return "ACTION"
+    return str(argument.metavar or argument.dest).upper()
+
+
+def _format_synopsis(name: str, parser: argparse.ArgumentParser) -> str:
+    forms = {"?": "[{}]", "*": "[{} ...]"}
+    positionals = [each for each in parser._actions if not each.option_strings]
+    return " ".join([name, *(forms.get(str(each.nargs), "{}").format(_name_value(each)) for each in positionals)])
+
+
+def _format_text(text: str) -> str:
+    """Put flags, variables and identifiers of a help text in backquotes."""
+    return _CODE.sub(lambda found: f"`{found[1]}`" if found[1] else found[0], " ".join(text.split()))
