@@ -19,7 +19,7 @@ def list_tests() -> set[str]:
 
 def test_every_guarantee_names_tests_that_exist() -> None:
     tests = list_tests()
-    for _, name, _, cited in ROWS:
+    for name, _, cited in ROWS:
         names = set(re.findall(r"`(\w+)`", cited))
         assert names, f"{name.strip()} names no test"
         assert names <= tests, f"{name.strip()} names unknown tests: {sorted(names - tests)}"
@@ -32,4 +32,4 @@ def test_every_mqtt_statement_names_tests_that_exist() -> None:
 
 def test_every_numbered_test_has_its_guarantee() -> None:
     numbered = {f"J{match[1]}" for name in list_tests() if (match := re.match(r"test_j(\d+)_", name))}
-    assert numbered == {row[0].strip() for row in ROWS} - {""}
+    assert numbered == {match[1] for row in ROWS if (match := re.match(r" (J\d+): ", row[0]))}
