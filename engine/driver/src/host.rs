@@ -1,6 +1,7 @@
 //! What the engine takes from its machine: clocks, randomness, threads, and the calls that change a file's content.
 //!
-//! A simulator can take the machine's place (ADR-0069). Without one, each function is the system call that it names.
+//! A simulator can take the machine's place. Without one, each function is the system call that it names.
+//! See `docs/design/testing.md#the-cluster-simulator`.
 
 use std::fs::File;
 use std::io;

@@ -116,7 +116,7 @@ impl Streams {
         self.exchange.submit(Request::Query { group, query, id });
     }
 
-    /// Checkpoints the largest changed streams (ADR-0042) and stops the thread.
+    /// Checkpoints the largest changed streams (`docs/design/storage.md#the-wal`) and stops the thread.
     pub fn stop(&mut self) {
         self.exchange.stop();
         if let Some(thread) = self.thread.take() {

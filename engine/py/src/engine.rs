@@ -108,7 +108,8 @@ impl ForwardingEngine {
 
 #[pymethods]
 impl ForwardingEngine {
-    /// `io_threads` additional threads read and write for the forwarding thread (ADR-0011).
+    /// `io_threads` additional threads read and write for the forwarding thread.
+    /// See `docs/design/messages.md#forwarding`.
     #[new]
     fn new(settings: In<Settings>, seed: u64, io_threads: usize) -> PyResult<Self> {
         Ok(Self { forwarder: Forwarder::start(settings.0, seed, io_threads)? })

@@ -223,7 +223,7 @@ impl StreamWorker {
         });
     }
 
-    /// Checkpoints the largest changed streams (ADR-0042) and stops the thread.
+    /// Checkpoints the largest changed streams (`docs/design/storage.md#the-wal`) and stops the thread.
     fn stop(&mut self, py: Python<'_>) {
         py.detach(|| self.streams.stop());
     }

@@ -54,7 +54,8 @@ pub struct Rule {
 impl Rule {
     /// A checkpoint names its version, and also has the batch limits, time zones, schedules and the progress of a restore.
     pub const VERSIONED_CHECKPOINTS: Self = Self { since: 2 };
-    /// The log records the last sequence that its entries led to, so that a replay reaches the same one (ADR-0061).
+    /// The log records the last sequence that its entries led to, so that a replay reaches the same one.
+    /// See `docs/design/storage.md#the-replay-check`.
     pub const RECORDED_OUTCOMES: Self = Self { since: 2 };
     /// A message may carry a schedule.
     pub const SCHEDULES: Self = Self { since: 2 };
@@ -136,7 +137,8 @@ impl Rule {
     }
 }
 
-/// Identifies a payload file, which holds large payloads for the records of one WAL segment (ADR-0053).
+/// Identifies a payload file, which holds large payloads for the records of one WAL segment.
+/// See `docs/design/storage.md#payload-files`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PayloadFileName {
     /// The segment whose records refer to the file.

@@ -193,7 +193,7 @@ class Admission(Struct, frozen=True):
     natsfleet: bool = False
     """The peer runs natsfleet and can throttle its publishers on request."""
     claims: bool = False
-    """The peer is a router that follows claims (ADR-0059)."""
+    """The peer is a router that follows claims (`docs/design/raft.md#claims`)."""
     mqtt: bool = False
     """The client speaks MQTT."""
     rate_limits: Sequence[RateLimit] = ()

@@ -144,7 +144,9 @@ class ForwardingEngine:
     A method with a result waits until the thread has finished its current batch. The others return at once.
     """
     def __new__(cls, settings: Settings, seed: int, io_threads: int) -> ForwardingEngine:
-        """`io_threads` additional threads read and write for the forwarding thread (ADR-0011)."""
+        """`io_threads` additional threads read and write for the forwarding thread.
+        See `docs/design/messages.md#forwarding`.
+        """
     @property
     def events_fd(self) -> int:
         """A descriptor that is readable while events are pending."""
@@ -491,7 +493,7 @@ class StreamWorker:
     def forward_request(self, group_key: int, request: Message, receipt: int) -> None:
         """Sends an API request on to the leader of a group, which then confirms its `receipt` unless that is 0."""
     def stop(self) -> None:
-        """Checkpoints the largest changed streams (ADR-0042) and stops the thread."""
+        """Checkpoints the largest changed streams (`docs/design/storage.md#the-wal`) and stops the thread."""
 
 @final
 class TlsServer:

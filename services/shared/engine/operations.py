@@ -457,7 +457,8 @@ class InfoTemplate(Struct, frozen=True):
 
 
 class GrantReads(Operation[None], frozen=True):
-    """Lets the engine answer a stream's message gets while this node leads it in `term` (ADR-0039).
+    """Lets the engine answer a stream's message gets while this node leads it in `term`.
+    See `docs/design/messages.md#the-jetstream-api`.
 
     With a `template`, it also answers the info of `consumer`, or of the stream if that is empty.
     """

@@ -1,4 +1,5 @@
-//! Which node leads each Raft group, and the messages that wait for a group's next leader (ADR-0059).
+//! Which node leads each Raft group, and the messages that wait for a group's next leader.
+//! See `docs/design/raft.md#claims`.
 //!
 //! A leader claims its stream's subjects. When it hands over, or its connection ends, each router turns those claims
 //! into a suspension: placeholders keep the interest, and the messages wait until the next leader's claims arrive.

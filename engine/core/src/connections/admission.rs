@@ -122,7 +122,7 @@ pub struct Admission {
     pub jetstream: bool,
     /// The peer runs natsfleet and can throttle its publishers on request.
     pub natsfleet: bool,
-    /// The peer is a router that follows claims (ADR-0059).
+    /// The peer is a router that follows claims (`docs/design/raft.md#claims`).
     pub claims: bool,
     /// The client speaks MQTT.
     pub mqtt: bool,

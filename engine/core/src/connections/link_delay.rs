@@ -1,4 +1,4 @@
-//! Tells whether a connection has been cut off, so that its input may be old (ADR-0059).
+//! Tells whether a connection has been cut off, so that its input may be old (`docs/design/raft.md#api-requests`).
 
 /// After a shorter silence, input is no older than a message that has waited for a leader.
 const SILENCE_NS: u64 = 4_000_000_000;

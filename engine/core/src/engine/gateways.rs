@@ -106,7 +106,7 @@ impl Engine {
     }
 }
 
-/// Replaces an outbound gateway connection without losing or reordering a message (ADR-0059).
+/// Replaces an outbound gateway connection without losing or reordering a message (`docs/design/raft.md#handover`).
 ///
 /// The control plane opens a second connection to a cluster whose node is in lame duck mode. That connection takes over once
 /// it has the cluster's interest. It sends nothing until the remote cluster has processed all that the first one carried.

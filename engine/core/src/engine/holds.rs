@@ -1,4 +1,4 @@
-//! Tells consumers which of their destinations are behind a blocked link (ADR-0045).
+//! Tells consumers which of their destinations are behind a blocked link (`docs/design/messages.md#holds`).
 
 use crate::engine::Engine;
 use crate::protocol::hold::{DestinationHash, HoldTarget};

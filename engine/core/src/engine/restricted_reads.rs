@@ -1,4 +1,5 @@
-//! Restricts stream reads to the reader's subscribe permissions, in the accounts that opt in (ADR-0035).
+//! Restricts stream reads to the reader's subscribe permissions, in the accounts that opt in.
+//! See `docs/design/identity.md#stream-reads`.
 //!
 //! A read request gets its sender's permissions as a header, which the jetstream_node enforces. A consumer delivery is
 //! checked by the router of each receiver.

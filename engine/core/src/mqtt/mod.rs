@@ -1,4 +1,4 @@
-//! MQTT 3.1, 3.1.1 and 5 (ADR-0043).
+//! MQTT 3.1, 3.1.1 and 5 (`docs/design/messages.md#mqtt`).
 //!
 //! An MQTT connection is a client with another codec. QoS 0 messages are core NATS messages. A [`session`] adds QoS 1
 //! and 2 and retained messages, as a client of JetStream.

@@ -1,4 +1,4 @@
-//! The names with which routers find the leader of a Raft group (ADR-0059).
+//! The names with which routers find the leader of a Raft group (`docs/design/raft.md#claims`).
 //!
 //! A claim is interest with a reserved queue name. A mark is such a name in the queue list of a message. Both reach only
 //! the routers that follow claims, and no client can use either.

@@ -1,4 +1,5 @@
-//! The messages with which a router stops a consumer from delivering over a blocked link (ADR-0045).
+//! The messages with which a router stops a consumer from delivering over a blocked link.
+//! See `docs/design/messages.md#holds`.
 //!
 //! Their subject is a delivery's ack subject with `HOLD` in place of the numbers. It is routed like an ack, and servers
 //! that do not know it ignore it.

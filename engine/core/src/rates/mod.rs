@@ -1,4 +1,4 @@
-//! Limits on the messages and bytes that accounts and users publish per second (ADR-0057).
+//! Limits on the messages and bytes that accounts and users publish per second (`docs/design/identity.md#rate-limits`).
 //!
 //! A message needs tokens from each of its connection's limits. Without them, the connection joins that limit's queue, and
 //! its input stays unprocessed until it gets a turn.

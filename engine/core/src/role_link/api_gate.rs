@@ -1,4 +1,4 @@
-//! Admits the JetStream API requests that reach a jetstream_node (ADR-0039).
+//! Admits the JetStream API requests that reach a jetstream_node (`docs/design/messages.md#the-jetstream-api`).
 //!
 //! A request is passed to the stream worker or the control plane, or rejected. An account whose requests
 //! accumulate is throttled at the routers long before any is rejected, and the event queue never has to drop one.

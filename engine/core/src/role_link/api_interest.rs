@@ -1,4 +1,5 @@
-//! The interest that tells a router which jetstream_nodes need no copy of an API request (ADR-0059).
+//! The interest that tells a router which jetstream_nodes need no copy of an API request.
+//! See `docs/design/raft.md#api-requests`.
 //!
 //! A watch notice is interest with [`THROTTLE_QUEUE`] as its queue name, on a subject that nothing is published to. Such
 //! interest reaches natsfleet routers only, and no client can create it.

@@ -1,4 +1,4 @@
-//! The role link between a node's router and its jetstream_node (ADR-0019).
+//! The role link between a node's router and its jetstream_node (`docs/design/roles.md#the-jetstream-link`).
 //!
 //! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
 //! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.

@@ -1,4 +1,4 @@
-//! A jetstream_node's connections to the jetstream_nodes of its cluster (`docs/design/raft-connections.md`).
+//! A jetstream_node's connections to the jetstream_nodes of its cluster (`docs/design/raft.md#connections`).
 //!
 //! Each side sends one `RS+` with the subject of its Raft packets, and then receives the messages for that subject.
 

@@ -1,4 +1,5 @@
-//! JetStream across gateways (ADR-0022): which clusters share this cluster's meta group, and what they receive.
+//! JetStream across gateways: which clusters share this cluster's meta group, and what they receive.
+//! See `docs/design/raft.md#across-gateways`.
 
 use crate::accounts::Accounts;
 use crate::connections::{Connections, Subscriptions};

@@ -1,4 +1,5 @@
-//! The consumer destinations that this router holds back because a client or a link to another server is blocked (ADR-0045).
+//! The consumer destinations that this router holds back because a client or a link to another server is blocked.
+//! See `docs/design/messages.md#holds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The state with which accounts restrict stream reads to their users' subscribe permissions (ADR-0035).
+//! The state with which accounts restrict stream reads to their users' subscribe permissions.
+//! See `docs/design/identity.md#stream-reads`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Lets the stream worker run the event loop in place of the forwarding thread (ADR-0060).
+//! Lets the stream worker run the event loop in place of the forwarding thread.
+//! See `docs/design/scheduler.md#the-event-loop`.
 //!
 //! Waking another thread costs more than a small request does. So an idle worker reads the sockets itself, and it
 //! writes small output itself. The forwarding thread runs the loop while the worker is busy or waits for the disk.

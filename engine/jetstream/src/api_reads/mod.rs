@@ -1,4 +1,5 @@
-//! Answers stream info, consumer info and message get in the stream worker (ADR-0039).
+//! Answers stream info, consumer info and message get in the stream worker.
+//! See `docs/design/messages.md#the-jetstream-api`.
 //!
 //! Each account has its own queue and its own share of the output. Whatever the engine cannot answer goes back to the
 //! forwarding thread, which passes it to the control plane.

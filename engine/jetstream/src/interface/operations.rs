@@ -252,7 +252,8 @@ pub enum OperationReply {
     StreamStates(BTreeMap<u32, StreamState>),
 }
 
-/// Lets the engine answer a stream's message gets while this node leads it in `term` (ADR-0039).
+/// Lets the engine answer a stream's message gets while this node leads it in `term`.
+/// See `docs/design/messages.md#the-jetstream-api`.
 ///
 /// With a `template`, it also answers the info of `consumer`, or of the stream if that is empty.
 #[derive(Debug)]

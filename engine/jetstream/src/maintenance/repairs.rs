@@ -1,4 +1,5 @@
-//! Runs the repair of each replica that has unreadable messages, and carries its messages (ADR-0046).
+//! Runs the repair of each replica that has unreadable messages, and carries its messages.
+//! See `docs/design/storage.md#repair`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

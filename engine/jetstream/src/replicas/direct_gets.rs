@@ -1,4 +1,4 @@
-//! Holds direct gets until Raft confirms that the local replica is current (ADR-0031).
+//! Holds direct gets until Raft confirms that the local replica is current (`docs/design/raft.md#reads`).
 //!
 //! A short request can have a large answer, so requests also wait while the router has not taken the earlier answers.
 //! Each stream's requests take a bounded time per iteration.

@@ -38,7 +38,8 @@ pub(crate) async fn answer(
     }
 }
 
-/// Returns the last entry that a query must see (ADR-0065), if that is not applied. It is `u64::MAX` until it is proposed.
+/// Returns the last entry that a query must see, if that is not applied. It is `u64::MAX` until it is proposed.
+/// See `docs/design/messages.md#the-jetstream-api`.
 fn find_awaited_index(raft: &Raft, replicas: &mut Replicas, group: u32, query: &Query) -> Option<u64> {
     let replica = replicas.get(group).filter(|replica| replica.is_leader() && !replicas.is_paused(group))?;
     let dependency = match query {
@@ -82,7 +83,8 @@ pub(super) fn find_uncounted(reply: &mut Reply) -> Option<&mut ConsumerView> {
     views.iter_mut().find(|view| view.is_counting)
 }
 
-/// Fills in `num_pending` for the consumers in a response, which takes many steps in a large stream (ADR-0052).
+/// Fills in `num_pending` for the consumers in a response, which takes many steps in a large stream.
+/// See `docs/design/storage.md#indexes`.
 pub(crate) async fn count_pending(job: &Job<impl HasStreams>, group: u32, mut reply: Reply) -> Result<Reply, ApiError> {
     while let Some(view) = find_uncounted(&mut reply) {
         job.wait(Wait::YIELD).await;

@@ -1,4 +1,4 @@
-//! Spreads the work on streams over several threads (ADR-0060).
+//! Spreads the work on streams over several threads (`docs/design/scheduler.md#several-workers`).
 //!
 //! Each group belongs to one worker. The first worker is the thread that owns the WAL. It lends the replicas of another
 //! worker to that worker's thread for one step, does its own share, and waits until it has them back.

@@ -1,5 +1,6 @@
-//! Leadership transfer (ADR-0059). A leader stops delivering, lets the control plane stop its input, and answers what it
-//! has accepted. If it republishes, the control plane flushes that output. Only then does Raft hand the group over.
+//! Leadership transfer (`docs/design/raft.md#handover`). A leader stops delivering, lets the control plane stop its
+//! input, and answers what it has accepted. If it republishes, the control plane flushes that output. Only then does
+//! Raft hand the group over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

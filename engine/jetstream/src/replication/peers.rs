@@ -1,6 +1,6 @@
 //! Messages to other nodes. A Raft packet has no reply subject; any other message names its sender there.
 //!
-//! All but heartbeats take the Raft connection to their node while there is one (`docs/design/raft-connections.md`).
+//! All but heartbeats take the Raft connection to their node while there is one (`docs/design/raft.md#connections`).
 
 use natsfleet_core::role_link::stream_output::DIRECT_ACCOUNT;
 use natsfleet_streams::raft::{Path, Ready};

@@ -1,4 +1,5 @@
-//! Compares a stream's directory and its two checkpoints with what the manifest knows of them (ADR-0047).
+//! Compares a stream's directory and its two checkpoints with what the manifest knows of them.
+//! See `docs/design/storage.md#required-files`.
 
 use std::fs::File;
 use std::io;

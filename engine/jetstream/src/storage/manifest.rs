@@ -1,4 +1,5 @@
-//! The `manifest` file: how far the WAL reaches, and which checkpoints each stream has (ADR-0047).
+//! The `manifest` file: how far the WAL reaches, and which checkpoints each stream has.
+//! See `docs/design/storage.md#required-files`.
 //!
 //! Every record is a lower bound, written after the fact is durable. An outdated manifest therefore proves less, but
 //! nothing false, and the file is updated in place without waiting for an fsync. It holds no user data.

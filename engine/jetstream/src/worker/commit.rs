@@ -266,7 +266,8 @@ impl StreamWorker {
     }
 }
 
-/// Decides when a WAL write puts payloads into files that become the streams' blocks (ADR-0053), by asking each stream.
+/// Decides when a WAL write puts payloads into files that become the streams' blocks, by asking each stream.
+/// See `docs/design/storage.md#payload-files`.
 struct BlockPlanner<'a> {
     replicas: &'a mut Replicas,
     /// The stored format and the free disk space allow payload files.

@@ -1,4 +1,5 @@
-//! Checks that the files of a running node are still there, and has them written again if not (ADR-0047).
+//! Checks that the files of a running node are still there, and has them written again if not.
+//! See `docs/design/storage.md#required-files`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! Each iteration takes all pending input, builds one log entry per stream, writes and fsyncs the WAL once, applies
 //! committed entries, and passes the responses and deliveries to the event loop as a batch. The next batch
 //! accumulates during the fsync. A large write runs on the WAL thread, and iterations continue meanwhile.
-//! Without input, the worker runs the event loop itself (ADR-0060).
+//! Without input, the worker runs the event loop itself (`docs/design/scheduler.md#the-event-loop`).
 //! Further workers help with applying and delivering (`replicas::workers`).
 //!
 //! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.

@@ -1,4 +1,4 @@
-//! Carries the notes about open pull requests between the replicas of a stream (ADR-0068).
+//! Carries the notes about open pull requests between the replicas of a stream (`docs/design/raft.md#open-pulls`).
 
 use std::collections::BTreeMap;
 

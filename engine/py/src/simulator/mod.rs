@@ -1,4 +1,5 @@
-//! The machines of the cluster simulator, as a second Python module in the engine's library (ADR-0069).
+//! The machines of the cluster simulator, as a second Python module in the engine's library.
+//! See `docs/design/testing.md#the-cluster-simulator`.
 //!
 //! `tests/simulator` runs the Python code of all processes. Whenever that waits, this module runs their threads and the
 //! network.

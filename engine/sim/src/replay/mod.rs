@@ -1,4 +1,5 @@
-//! Deterministic simulation of checkpoints and replay, with every feature of a stream (ADR-0061).
+//! Deterministic simulation of checkpoints and replay, with every feature of a stream.
+//! See `docs/design/testing.md#the-engines-simulators`.
 //!
 //! Two replicas with tiny blocks and caches take turns as the leader, and crash between any two disk operations. They
 //! are compared with a third one that never crashes, and with every response that a client has received. The log is a

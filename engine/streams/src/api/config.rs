@@ -157,7 +157,8 @@ impl StreamConfig {
         serde_json::from_str(text).map_err(|error| error.to_string())
     }
 
-    /// Returns whether a restore or a migration is still filling the stream (ADR-0029).
+    /// Returns whether a restore or a migration is still filling the stream.
+    /// See `docs/design/operations.md#staged-streams`.
     pub(crate) fn is_staged(&self) -> bool {
         self.metadata.is_staged
     }

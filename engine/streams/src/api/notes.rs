@@ -1,4 +1,5 @@
-//! What the replicas of a stream tell each other about open pull requests, outside the log (ADR-0068).
+//! What the replicas of a stream tell each other about open pull requests, outside the log.
+//! See `docs/design/raft.md#open-pulls`.
 //!
 //! ```text
 //! u32 length · u32 group · u64 term · u8 kind · u32 consumer · body

@@ -1,4 +1,5 @@
-//! What the periodic survey finds in a stream: harm since the last survey, and what may lead to more (ADR-0066).
+//! What the periodic survey finds in a stream: harm since the last survey, and what may lead to more.
+//! See `docs/design/operations.md#problems`.
 
 use super::{ApiError, ConsumerView, DeadLetterBacklog};
 

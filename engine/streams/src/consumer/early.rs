@@ -1,4 +1,4 @@
-//! A watcher that the leader serves before its creation is committed (ADR-0065).
+//! A watcher that the leader serves before its creation is committed (`docs/design/raft.md#consumers`).
 //!
 //! Until then it is *early*: checkpoints and digests leave it out. The command carries the position at which it has
 //! started, so that all replicas create the same consumer whatever was stored in between.

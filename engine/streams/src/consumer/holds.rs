@@ -1,4 +1,5 @@
-//! The destinations that a consumer must not deliver to while a link on their way is blocked (ADR-0045).
+//! The destinations that a consumer must not deliver to while a link on their way is blocked.
+//! See `docs/design/messages.md#holds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

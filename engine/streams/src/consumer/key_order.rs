@@ -1,4 +1,5 @@
-//! A consumer that is ordered by key has at most one unacknowledged message of each key (ADR-0056).
+//! A consumer that is ordered by key has at most one unacknowledged message of each key.
+//! See `docs/design/raft.md#order-by-key`.
 //!
 //! It passes over the messages of busy keys. Every replica derives which ones from the gaps between the deliveries in
 //! the log, so only the leader reads keys. A key is free once the ack is committed, because only then can no later

@@ -1,4 +1,4 @@
-//! The leader's queue for each key that has an unacknowledged or waiting message (ADR-0056).
+//! The leader's queue for each key that has an unacknowledged or waiting message (`docs/design/raft.md#order-by-key`).
 //!
 //! The messages of a key are added in stream order. The first becomes the key's *head*, which may be delivered, and the
 //! next one follows when it is released. A queue that is full falls *behind*: it only remembers where to read on.

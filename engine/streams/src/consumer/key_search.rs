@@ -1,4 +1,5 @@
-//! The leader's search for the oldest message whose key has no unacknowledged message (ADR-0056).
+//! The leader's search for the oldest message whose key has no unacknowledged message.
+//! See `docs/design/raft.md#order-by-key`.
 //!
 //! Nothing here is replicated. A new leader reads the keys of the pending and the passed over messages again.
 

@@ -1,4 +1,4 @@
-//! A leader tells its followers which inboxes wait and which client is pinned (ADR-0068).
+//! A leader tells its followers which inboxes wait and which client is pinned (`docs/design/raft.md#open-pulls`).
 //!
 //! It notes a request as soon as that has to wait. A little after any change it lists all inboxes anew, which drops
 //! the finished requests and repairs lost notes.

@@ -1,4 +1,5 @@
-//! Takes a consumer's sample for its trend, and collects the messages that it has lost (ADR-0066).
+//! Takes a consumer's sample for its trend, and collects the messages that it has lost.
+//! See `docs/design/operations.md#problems`.
 
 use super::trend::{Sample, Situation, Trend, WINDOW_NS};
 use super::{Consumer, ConsumerContext, ReplayPolicy};

@@ -1,4 +1,4 @@
-//! What a new leader does for the clients of a predecessor that has crashed (ADR-0068).
+//! What a new leader does for the clients of a predecessor that has crashed (`docs/design/raft.md#open-pulls`).
 //!
 //! It ends the pull requests and continues the pins that the [notes](super::noting) name. It also accepts the acks of
 //! deliveries that the predecessor has not logged.

@@ -1,4 +1,5 @@
-//! Judges a consumer by the samples that the surveys of the last minute have taken (ADR-0066).
+//! Judges a consumer by the samples that the surveys of the last minute have taken.
+//! See `docs/design/operations.md#problems`.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Dead letters: a message that a consumer gives up moves to another stream exactly once (ADR-0032).
+//! Dead letters: a message that a consumer gives up moves to another stream exactly once.
+//! See `docs/design/raft.md#dead-letters`.
 //!
 //! 1. The origin commits the letter to its outbox, in the same entry as the message's ack, and holds the message.
 //! 2. Its leader sends the oldest letters to the target until it gets a receipt.

@@ -1,4 +1,4 @@
-//! Raft while WAL writes run in the background (ADR-0040).
+//! Raft while WAL writes run in the background (`docs/design/storage.md#wal-writes`).
 //!
 //! Meanwhile groups take packets and proposals, replicate, and apply committed entries. A message of a group with
 //! unsynced state waits for the write that covers that state.

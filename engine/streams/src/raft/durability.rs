@@ -1,4 +1,4 @@
-//! Entries that are acknowledged before they are durable (ADR-0065).
+//! Entries that are acknowledged before they are durable (`docs/design/storage.md#sync-intervals`).
 //!
 //! The leader decides this for each entry. A replica first *marks* its hard state, and from then on acknowledges such
 //! entries from memory and *defers* their write. After an unclean stop, a marked replica takes a new peer ID. It can

@@ -1,4 +1,5 @@
-//! Starts a new group without an election, so that it serves after one write on each node (ADR-0065).
+//! Starts a new group without an election, so that it serves after one write on each node.
+//! See `docs/design/raft.md#replication`.
 //!
 //! All initial voters derive the same leader of term 1, and each begins with its vote for it and with its first entry.
 

@@ -1,5 +1,5 @@
-//! Lets the caller put the large payloads of new entries into payload files, which its stream then uses as blocks
-//! (ADR-0053).
+//! Lets the caller put the large payloads of new entries into payload files, which its stream then uses as blocks.
+//! See `docs/design/storage.md#payload-files`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -286,7 +286,8 @@ impl GroupReplay {
     }
 }
 
-/// What the caller needs to act on damage to the WAL, or to the only copy of a group (ADR-0047).
+/// What the caller needs to act on damage to the WAL, or to the only copy of a group.
+/// See `docs/design/storage.md#required-files`.
 impl<F: WalFiles> MultiRaft<F> {
     /// Gives a new peer ID to each sole voter that may have lost records after its latest configuration. They may have
     /// added members, so it resumes only through a quorum recovery. Call after `open`. Returns whether the WAL is damaged.

@@ -1,4 +1,4 @@
-//! Recovery of a group that has permanently lost its quorum (ADR-0028).
+//! Recovery of a group that has permanently lost its quorum (`docs/design/raft.md#lost-quorum`).
 //!
 //! A leaderless replica surveys all nodes of its group. If each has responded or was removed by the operator, and none
 //! can win a normal election, the replica with the best log requests all their votes in a new *epoch*: the upper half

@@ -1,4 +1,4 @@
-//! Linearizable reads on any replica (ADR-0031).
+//! Linearizable reads on any replica (`docs/design/raft.md#reads`).
 //!
 //! A replica runs one ReadIndex round at a time, for all reads that arrived before the round began. The leader confirms
 //! its term with heartbeats. A follower sends *probes*: the leader responds with the read index and its configuration,

@@ -1,4 +1,4 @@
-//! Keeps a leader's log for a follower that catches up through a snapshot (ADR-0046).
+//! Keeps a leader's log for a follower that catches up through a snapshot (`docs/design/storage.md#rebuild`).
 //!
 //! The entries after the snapshot are retained until the follower has them, so one copy is enough. They pin segments
 //! that all groups share, and are moved to the end of the WAL when those segments hold mostly other data. Retention

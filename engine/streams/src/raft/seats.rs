@@ -1,4 +1,5 @@
-//! Makes a node that is down a voter, under a peer ID that the node derives when it returns (ADR-0063).
+//! Makes a node that is down a voter, under a peer ID that the node derives when it returns.
+//! See `docs/design/raft.md#placement`.
 //!
 //! A group that grew from one node to three without the third would have two voters, and would need both. With a seat
 //! for the third, the returning node can elect whichever of the two is left.

@@ -28,7 +28,7 @@ pub fn start_snapshot(group: GroupId, progress: &mut Progress, events: &mut Vec<
 
 impl Replica {
     /// Tells a follower that needs a snapshot which entries of its own log are committed. They may have the only intact
-    /// copy of a message, which it can supply once it has applied them (ADR-0046).
+    /// copy of a message, which it can supply once it has applied them (`docs/design/storage.md#repair`).
     pub(super) fn announce_compacted_commit(&mut self, to: PeerId, its_last: EntryId, ctx: &mut Context<'_>) {
         let shared = self.log.find_compacted_match(its_last).filter(|shared| shared.index < self.log.compacted());
         let (Some(EntryId { index: prev, term: prev_term }), commit) = (shared, self.commit) else { return };

@@ -50,7 +50,8 @@ impl Timers {
     }
 }
 
-/// Notices that this node has not run for a while, as when its disk or its host has stalled (ADR-0048).
+/// Notices that this node has not run for a while, as when its disk or its host has stalled.
+/// See `docs/design/raft.md#slow-disks`.
 ///
 /// Its peers may have stalled with it, so their silence meanwhile proves nothing. They get time to speak again.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Repairs a replica's unreadable messages from the other replicas (ADR-0046).
+//! Repairs a replica's unreadable messages from the other replicas (`docs/design/storage.md#repair`).
 //!
 //! The caller keeps a [`Repair`] for a stream while [`Stream::needs_repair`] holds, calls [`Repair::poll`] when it is
 //! due and carries out the [`Action`]s. It passes requests from other nodes to [`answer`], and their responses to

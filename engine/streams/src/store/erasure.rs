@@ -1,8 +1,8 @@
 //! Secure deletion, which overwrites a message's content in the block files.
 //!
 //! The message is removed at once. A replay from an earlier checkpoint may still read its record, so the record is
-//! overwritten only when its file could be deleted: once neither checkpoint nor a snapshot has the message (ADR-0061).
-//! Checkpoints list the ranges that wait, so that a restart does not forget them.
+//! overwritten only when its file could be deleted: once neither checkpoint nor a snapshot has the message
+//! (`docs/design/storage.md#replay`). Checkpoints list the ranges that wait, so that a restart does not forget them.
 //!
 //! A compressed block has to be written anew, which a [rewrite](super::rewrite) does on another thread.
 //!

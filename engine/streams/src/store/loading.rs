@@ -1,4 +1,5 @@
-//! Loads indexes when lookups need them, evicts unused ones, and deals with those that cannot be loaded (ADR-0052).
+//! Loads indexes when lookups need them, evicts unused ones, and deals with those that cannot be loaded.
+//! See `docs/design/storage.md#indexes`.
 //!
 //! A corrupt index file is replaced from its block. If that fails too, the index is unavailable until
 //! [`Store::retry_indexes`] succeeds. A lookup that needs it meanwhile is a *miss*: it answers as if every message of the

@@ -1,4 +1,5 @@
-//! Blocks that are encoded before their entries are applied, and that the WAL writes as payload files (ADR-0053).
+//! Blocks that are encoded before their entries are applied, and that the WAL writes as payload files.
+//! See `docs/design/storage.md#payload-files`.
 //!
 //! A planned block is a prediction. The store compares each appended message with the next planned record. If all agree,
 //! it takes the WAL's file as the block, and otherwise it writes the block as usual.

@@ -1,4 +1,5 @@
-//! Reads a range of messages back from storage for the scrubber, and checks the files that it meets (ADR-0046).
+//! Reads a range of messages back from storage for the scrubber, and checks the files that it meets.
+//! See `docs/design/storage.md#damage`.
 
 use super::files::{BlockStorage, FileName, LoadPriority};
 use super::record::Message;

@@ -1,4 +1,5 @@
-//! Writes complete responses to the common forms of stream info, consumer info and message get (ADR-0039).
+//! Writes complete responses to the common forms of stream info, consumer info and message get.
+//! See `docs/design/messages.md#the-jetstream-api`.
 //!
 //! Each function returns `None`, with `out` in any state, if the request needs the control plane. That includes all errors.
 

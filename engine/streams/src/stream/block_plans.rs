@@ -1,4 +1,5 @@
-//! Predicts the blocks that a stream's new entries will produce, so that their payloads are written once (ADR-0053).
+//! Predicts the blocks that a stream's new entries will produce, so that their payloads are written once.
+//! See `docs/design/storage.md#payload-files`.
 //!
 //! The prediction is that every publish is stored unchanged under the next sequence. The store verifies it.
 

@@ -1,4 +1,4 @@
-//! Creates and deletes watchers without waiting for the log (ADR-0065).
+//! Creates and deletes watchers without waiting for the log (`docs/design/raft.md#consumers`).
 //!
 //! The leader responds at once, and proposes the command as usual. If the command is lost, the client replaces the
 //! watcher that is gone, and one that has returned expires.

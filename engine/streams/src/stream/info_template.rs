@@ -1,4 +1,5 @@
-//! The parts of stream and consumer info that the control plane has rendered for the engine (ADR-0039).
+//! The parts of stream and consumer info that the control plane has rendered for the engine.
+//! See `docs/design/messages.md#the-jetstream-api`.
 
 use crate::encoding::json::Fields;
 use crate::raft::RaftStatus;

@@ -1,4 +1,5 @@
-//! Checks that a replay assigns the same sequences as the first application (ADR-0061).
+//! Checks that a replay assigns the same sequences as the first application.
+//! See `docs/design/storage.md#the-replay-check`.
 //!
 //! A leader ends an entry with the last sequence that it has reached, and the entry at which it did. A replica that
 //! applies its log again after a restart compares those with its own. At a difference it stalls, until a

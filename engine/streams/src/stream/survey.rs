@@ -1,4 +1,4 @@
-//! The periodic survey of a stream, in steps (ADR-0066).
+//! The periodic survey of a stream, in steps (`docs/design/operations.md#problems`).
 
 use super::Stream;
 use crate::api::{ConsumerLosses, ConsumerView, Discard, Effects, LimitUse, StreamSurvey, WaitingConsumer};

@@ -1,5 +1,5 @@
-//! Decides what waits for the disk: which entries must be synced, which can be put off, and which ones a read must see
-//! (ADR-0065).
+//! Decides what waits for the disk: which entries must be synced, which can be put off, and which ones a read must see.
+//! See `docs/design/storage.md#sync-intervals`.
 
 use natsfleet_core::subjects::reserved::MQTT_LAST_COPY_SUFFIX;
 use serde::Deserialize;

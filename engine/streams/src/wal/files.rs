@@ -29,7 +29,8 @@ impl fmt::Display for FileError {
     }
 }
 
-/// How far the WAL is known to reach. It is kept outside the segments, so that their loss can be noticed (ADR-0047).
+/// How far the WAL is known to reach. It is kept outside the segments, so that their loss can be noticed.
+/// See `docs/design/storage.md#required-files`.
 ///
 /// A stored extent may lag behind the WAL, but is never ahead of what is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

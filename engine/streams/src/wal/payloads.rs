@@ -1,4 +1,4 @@
-//! Records whose large payloads are in a payload file instead of the segment (ADR-0053).
+//! Records whose large payloads are in a payload file instead of the segment (`docs/design/storage.md#payload-files`).
 //!
 //! Such a record has [`EXTERNAL`] added to its kind, and this body in little endian:
 //!

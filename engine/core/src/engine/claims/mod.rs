@@ -1,4 +1,4 @@
-//! Follows claims, suspends them, and keeps the interest of a group that has no leader (ADR-0059).
+//! Follows claims, suspends them, and keeps the interest of a group that has no leader (`docs/design/raft.md#claims`).
 
 mod delivery;
 mod output;

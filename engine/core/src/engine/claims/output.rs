@@ -1,4 +1,4 @@
-//! Flushes what a leader has republished before its successor serves (ADR-0059).
+//! Flushes what a leader has republished before its successor serves (`docs/design/raft.md#handover`).
 //!
 //! The two leaders reach a receiver over different connections, so the later messages could otherwise arrive first.
 

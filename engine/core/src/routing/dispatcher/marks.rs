@@ -1,4 +1,5 @@
-//! Writes and obeys the marks that separate a leader's copy of a message from the other copies (ADR-0059).
+//! Writes and obeys the marks that separate a leader's copy of a message from the other copies.
+//! See `docs/design/raft.md#claims`.
 
 use crate::connections::Conn;
 use crate::protocol::claim::{Mark, Receipt};

@@ -1,4 +1,5 @@
-//! The stored subjects that a reader may receive, as carried in the `Natsfleet-Reader` header (ADR-0035).
+//! The stored subjects that a reader may receive, as carried in the `Natsfleet-Reader` header.
+//! See `docs/design/identity.md#stream-reads`.
 //!
 //! The value is a list of words: `+filter` allows, `-filter` denies, and `|` separates two permission sets that both
 //! apply. Any other word allows nothing.

@@ -1,4 +1,4 @@
-//! Encryption of files at rest (ADR-0034).
+//! Encryption of files at rest (`docs/design/storage.md#encryption`).
 //!
 //! A file is plaintext, encrypted without authentication ([`keystream`]), or authenticated ([`frames`]). It keeps its
 //! layout and key until it is written from the start.

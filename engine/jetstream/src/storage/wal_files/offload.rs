@@ -1,4 +1,4 @@
-//! Decides which WAL writes run on a WAL thread, and whether they overlap (ADR-0040).
+//! Decides which WAL writes run on a WAL thread, and whether they overlap (`docs/design/storage.md#wal-writes`).
 //!
 //! The thread costs a write two wake-ups. Without it, the whole node waits for the disk.
 

@@ -1,4 +1,4 @@
-//! The payload files in the WAL's directory (ADR-0053).
+//! The payload files in the WAL's directory (`docs/design/storage.md#payload-files`).
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! The threads that write and fsync the WAL while the stream worker continues (ADR-0040).
+//! The threads that write and fsync the WAL while the stream worker continues (`docs/design/storage.md#wal-writes`).
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{channel, Receiver, Sender};

@@ -1,4 +1,4 @@
-//! Counts the writes that a commit waits for (ADR-0065).
+//! Counts the writes that a commit waits for (`docs/design/raft.md#replication`).
 
 use super::*;
 use crate::raft::SyncRule;

@@ -1,4 +1,4 @@
-//! The writes that the storage performs in the background (ADR-0040).
+//! The writes that the storage performs in the background (`docs/design/storage.md#wal-writes`).
 //!
 //! They may reach the disk in any order, but take effect in the order of their submission. Recovery ends the WAL at the
 //! first one that is missing, so one that fails takes all later ones with it.
