@@ -18,11 +18,18 @@ RUST_EXCEPTIONS: Final = (
     # These ask the host for a simulator before they use a real thread.
     "engine/driver/src/forwarder.rs",
     "engine/jetstream/src/storage/task_pool.rs",
+    # The host reads the clock and the random generator through this.
+    "engine/driver/src/sys/mod.rs",
     # This changes the length of a vector.
-    "engine/driver/src/sys.rs",
+    "engine/driver/src/sys/sockets.rs",
+    # The stall detector reads the CPU time of threads.
+    "engine/driver/src/sys/threads.rs",
     # A simulated node has no I/O threads and no stall detector.
     "engine/driver/src/net/io_pool.rs",
     "engine/driver/src/steps/",
+)
+LINUX_ONLY: Final = re.compile(
+    r"\blibc::[a-z_]+\(|rustix::(?:event|rand|thread|time)\b|\"/proc|OFlags::DIRECT\b|\b(?:preadv2|fadvise|statfs|ioctl_\w+)\("
 )
 PYTHON_BYPASS: Final = re.compile(
     r"^\s*from (?:time|random|secrets|uuid|trio\.to_thread) import|^\s*from os import .*(?:urandom|fsync)"
@@ -53,6 +60,14 @@ def test_engine_uses_the_host_module() -> None:
     checked = [path for path in files if not path.startswith(RUST_EXCEPTIONS) and "/tests" not in path]
     sources = {path: without_rust_tests(text(path)) for path in checked}
     forbid(_find_bypasses(RUST_BYPASS, sources, "use natsfleet_driver::host, or a TaskPool"))
+
+
+def test_engine_keeps_linux_calls_in_one_module() -> None:
+    files = paths("engine/driver/src", "engine/jetstream/src", suffix=".rs")
+    # The allocator's calls are compiled only for glibc.
+    checked = [path for path in files if not path.startswith(("engine/driver/src/sys/", "engine/driver/src/allocator"))]
+    sources = {path: without_rust_tests(text(path)) for path in checked}
+    forbid(_find_bypasses(LINUX_ONLY, sources, "wrap it in natsfleet_driver::sys"))
 
 
 def test_roles_use_only_replaced_functions() -> None:

@@ -10,11 +10,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rustix::io::retry_on_intr;
-use rustix::rand::{getrandom, GetRandomFlags};
-use rustix::time::{clock_gettime, ClockId};
-
 use crate::steps::{self, SharedThread};
+use crate::sys;
 
 /// The stack of a thread that runs an event loop. Matching recurses once per token, and a subject may have thousands.
 const STACK_BYTES: usize = 32 << 20;
@@ -106,25 +103,17 @@ pub fn wall_ns() -> i64 {
 
 /// Returns a monotonic time that also advances while the machine is suspended.
 pub fn boot_ns() -> i64 {
-    let read = || {
-        let time = clock_gettime(ClockId::Boottime);
-        time.tv_sec * 1_000_000_000 + time.tv_nsec
-    };
-    simulator().map_or_else(read, Simulator::boot_ns)
+    simulator().map_or_else(sys::read_boot_ns, Simulator::boot_ns)
 }
 
 /// Fills `bytes` from the kernel's random number generator. A generator in this process would repeat its output in a clone
 /// of a virtual machine.
-pub fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
+pub fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
     if let Some(simulator) = simulator() {
         simulator.fill_random(bytes);
         return Ok(());
     }
-    while !bytes.is_empty() {
-        let count = retry_on_intr(|| getrandom(&mut *bytes, GetRandomFlags::empty()))?;
-        bytes = &mut bytes[count..];
-    }
-    Ok(())
+    sys::read_random(bytes)
 }
 
 /// A thread that serves many clients.

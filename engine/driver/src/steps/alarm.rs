@@ -1,16 +1,10 @@
 //! Lets a watchdog sleep for as long as no watched thread starts a step.
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{fence, AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use rustix::io::retry_on_intr;
-use rustix::time::{
-    timerfd_create, timerfd_settime, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec,
-};
-
-use crate::sys::lock;
+use crate::sys::{lock, Timer};
 
 /// The alarms that the next step starts.
 static DEFERRED: Mutex<Vec<Arc<Alarm>>> = Mutex::new(Vec::new());
@@ -18,20 +12,18 @@ static HAS_DEFERRED: AtomicBool = AtomicBool::new(false);
 
 /// A one-shot timer. Unlike a notification, starting it from another thread does not wake the thread that waits.
 pub(super) struct Alarm {
-    timer: OwnedFd,
+    timer: Timer,
     delay_ns: u64,
 }
 
 impl Alarm {
     pub(super) fn new(delay_ns: u64) -> io::Result<Arc<Self>> {
-        Ok(Arc::new(Self { timer: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?, delay_ns }))
+        Ok(Arc::new(Self { timer: Timer::new()?, delay_ns }))
     }
 
     /// Makes `wait` return after the delay, which must be less than a second.
     pub(super) fn start(&self) {
-        let at = |ns| Timespec { tv_sec: 0, tv_nsec: ns as i64 };
-        let time = Itimerspec { it_interval: at(0), it_value: at(self.delay_ns) };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &time).expect("the timer and its delay are valid");
+        self.timer.start(self.delay_ns);
     }
 
     /// Starts the timer with the next step, or now if `is_in_step` finds one that has begun already.
@@ -48,7 +40,7 @@ impl Alarm {
     }
 
     pub(super) fn wait(&self) {
-        retry_on_intr(|| rustix::io::read(&self.timer, &mut [0u8; 8])).expect("a blocking timer can be read");
+        self.timer.wait();
     }
 }
 

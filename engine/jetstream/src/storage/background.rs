@@ -5,7 +5,6 @@ use std::fmt;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
@@ -13,6 +12,7 @@ use std::sync::{Arc, Condvar, LazyLock, Mutex, OnceLock, PoisonError};
 
 use super::task_pool::{wait_for_task, TaskPool};
 use natsfleet_driver::host::{self, HostFile};
+use natsfleet_driver::sys::files::{start_writeback, write_back};
 use natsfleet_driver::sys::lock;
 use natsfleet_streams::store::LoadPriority;
 
@@ -104,32 +104,13 @@ impl<T: Send + 'static> Pending<T> {
     }
 }
 
-fn sync_file_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
-    let [offset, bytes] = [range.start, range.end - range.start].map(libc::off64_t::try_from);
-    let (offset, bytes) = (offset.map_err(io::Error::other)?, bytes.map_err(io::Error::other)?);
-    // rustix lacks this call.
-    // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
-    match unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, flags) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Starts writing a range to the disk without waiting for it. Errors are left to the later fsync.
-pub(super) fn start_writeback(file: &File, range: Range<u64>) {
-    let _started = sync_file_range(file, range, libc::SYNC_FILE_RANGE_WRITE);
-}
-
 /// Fsyncs a new file of `bytes`, one piece after the other. A write of the WAL then waits behind one piece instead of the
 /// whole file.
 pub(super) fn sync_in_pieces(file: &File, bytes: u64) -> io::Result<()> {
     for end in (WRITEBACK_BYTES..bytes).step_by(WRITEBACK_BYTES as usize) {
-        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-        match sync_file_range(file, end - WRITEBACK_BYTES..end, flags) {
-            // A sandbox or a file system may refuse the call itself.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EINVAL)) => break,
-            // The fsync would not report a failed write again.
-            written => written?,
+        // The fsync would not report a failed write again.
+        if !write_back(file, end - WRITEBACK_BYTES..end)? {
+            break;
         }
     }
     file.fdatasync()

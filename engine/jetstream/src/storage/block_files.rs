@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_driver::host::{fill_random, HostFile};
+use natsfleet_driver::sys::files::read_cached;
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{
     BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, Rewrite, StorageError,
@@ -452,8 +453,7 @@ impl BlockStorage for BlockFiles {
 
     fn read_if_cached(&self, name: FileName, offset: u64, into: &mut [u8]) -> bool {
         let (is_stored_as_read, wanted) = (!self.keys.is_enabled() && self.erased.is_empty(), into.len());
-        is_stored_as_read
-            && self.with_file(name, false, |file| page_cache::read_cached(file.file(), offset, into)) == Ok(wanted)
+        is_stored_as_read && self.with_file(name, false, |file| read_cached(file.file(), offset, into)) == Ok(wanted)
     }
 
     fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {

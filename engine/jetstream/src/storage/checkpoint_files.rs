@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use natsfleet_driver::sys::files::is_layered;
 use natsfleet_streams::store::{has_valid_checksum, FileName, PageFile, StateHeader};
 use rustix::io::Errno;
 
 use super::encryption::{EncryptedFile, FileId, Keys};
-use super::file_system::is_layered;
 use super::fingerprint::Fingerprint;
 use super::manifest::{Manifest, SeenFiles};
 

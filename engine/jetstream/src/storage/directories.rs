@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_driver::host::HostFile;
+use natsfleet_driver::sys::files::is_layered;
 use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageError};
 
 use super::background::Background;
@@ -20,7 +21,7 @@ use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
 use super::failures::Failures;
 use super::file_cache::FileCache;
-use super::file_system::{create_directory, if_found, is_layered, sync_directory};
+use super::file_system::{create_directory, if_found, sync_directory};
 use super::manifest::{Manifest, SharedManifest};
 use natsfleet_driver::sys::lock;
 

@@ -3,17 +3,15 @@
 //! Loading returns no data and no errors. The read that follows verifies, decrypts and reports as any other.
 
 use std::fs::File;
-use std::io::{self, IoSliceMut};
-use std::num::NonZeroU64;
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
+use natsfleet_driver::sys::files::{read_ahead, read_cached};
 use natsfleet_streams::store::{FileName, LoadPriority};
-use rustix::fs::{fadvise, Advice};
-use rustix::io::{preadv2, ReadWriteFlags};
 
 use super::background::Background;
 
@@ -86,7 +84,7 @@ fn load(path: &Path, range: Range<u64>, has_header: bool) -> io::Result<()> {
     let end = range.end.min(file.metadata()?.len());
     for start in (range.start..end).step_by(STEP_BYTES as usize) {
         let bytes = STEP_BYTES.min(end - start);
-        _ = fadvise(&file, start, NonZeroU64::new(bytes), Advice::WillNeed);
+        read_ahead(&file, start, bytes);
         // The advice does not wait, and the kernel may follow only part of it.
         for page in (start..start + bytes).step_by(16 * PAGE_BYTES as usize).chain([start + bytes - 1]) {
             file.read_at(&mut [0], page)?;
@@ -103,9 +101,4 @@ pub(super) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
 
 fn is_byte_cached(file: &File, position: u64) -> bool {
     !read_cached(file, position, &mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-}
-
-/// Reads as much as the page cache has from `position` on, and returns the number of bytes.
-pub(super) fn read_cached(file: &File, position: u64, into: &mut [u8]) -> io::Result<usize> {
-    Ok(preadv2(file, &mut [IoSliceMut::new(into)], position, ReadWriteFlags::NOWAIT)?)
 }

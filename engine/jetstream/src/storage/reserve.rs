@@ -3,14 +3,14 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use natsfleet_driver::host::{self, DiskSize, FileChange, HostFile};
+use natsfleet_driver::sys::files::{self, overwrite_in_place};
 
 use super::failures::Failures;
-use super::file_system::{has_holes, overwrite_in_place};
+use super::file_system::has_holes;
 
 /// The reason that clients and the log get for a full disk.
 pub(crate) const DISK_FULL: &str = "no space left on device";
@@ -33,15 +33,7 @@ pub(crate) fn has_space_for_snapshot(disk: DiskSize) -> bool {
 /// Preallocates a range of the file, so that later writes do not run out of space.
 pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<()> {
     host::before_change(file, FileChange::Allocate { end: range.end })?;
-    let start = libc::off_t::try_from(range.start).map_err(io::Error::other)?;
-    let length = libc::off_t::try_from(range.end - range.start).map_err(io::Error::other)?;
-    // The C library emulates this call on file systems without `fallocate`, which rustix does not. The fault tests also
-    // intercept it with `LD_PRELOAD`, like `open`, `pwrite`, `fsync` and `sendmsg`.
-    // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
-    match unsafe { libc::posix_fallocate(file.as_raw_fd(), start, length) } {
-        0 => Ok(()),
-        code => Err(io::Error::from_raw_os_error(code)),
-    }
+    files::allocate(file, range)
 }
 
 /// A store's `reserve` file.

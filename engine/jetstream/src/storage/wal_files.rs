@@ -26,6 +26,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use natsfleet_driver::host::{self, DiskSize, HostFile};
+use natsfleet_driver::sys::files::{overwrite_in_place, start_writeback};
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::{FileError, Part, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 
@@ -37,10 +38,10 @@ use self::payloads::{list_payloads, read_payloads, Payloads};
 pub(super) use self::read_only::ReadOnlyWal;
 use self::removals::Removals;
 use self::thread::WalThreads;
-use super::background::{start_writeback, WRITEBACK_BYTES};
+use super::background::WRITEBACK_BYTES;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
-use super::file_system::{create_directory, overwrite_in_place};
+use super::file_system::create_directory;
 use super::latency::LatencyReport;
 use super::manifest::SharedManifest;
 use super::reserve::Reserve;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use natsfleet_driver::host::HostFile;
+use natsfleet_driver::sys::files::overwrite_in_place;
 
 use super::damage::Watch;
 use super::output::{Operation, BLOCK_BYTES};
@@ -14,7 +15,7 @@ use super::{Segment, WalDir};
 use crate::storage::background::Pending;
 use crate::storage::encryption::{EncryptedFile, FileId, Keys};
 use crate::storage::failures::Failures;
-use crate::storage::file_system::{has_holes, overwrite_in_place, FILE_MODE};
+use crate::storage::file_system::{has_holes, FILE_MODE};
 use crate::storage::reserve::allocate;
 use crate::storage::task_pool::TaskPool;
 

@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use natsfleet_driver::host::{self, HostFile};
+use natsfleet_driver::sys::files::{self, start_writeback};
 use natsfleet_streams::wal::{Part, PayloadFile};
-use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
 use rustix::io::Errno;
 
-use crate::storage::background::start_writeback;
 use crate::storage::file_system::FILE_MODE;
 
 /// Alignment of the offset, length and memory of a direct write.
@@ -111,7 +110,7 @@ fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
     match file.pwrite_all(bytes, position) {
         // Some file systems accept `O_DIRECT` when opening but not when writing, or need a larger alignment.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
-            _ = fcntl_setfl(file, OFlags::empty());
+            files::end_direct(file);
             file.pwrite_all(bytes, position)
         }
         written => written,
@@ -152,8 +151,7 @@ pub(super) struct SegmentOutput {
 impl SegmentOutput {
     /// Opens a segment that has no records yet.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(path);
-        let file = open(OFlags::DIRECT.bits() as i32).or_else(|_| open(0))?;
+        let file = files::open_direct(path)?;
         Ok(Self { file: Arc::new(file), end: 0, tail: Vec::new() })
     }
 
@@ -163,7 +161,7 @@ impl SegmentOutput {
 
     /// Returns whether writes bypass the page cache.
     pub(super) fn is_direct(&self) -> bool {
-        fcntl_getfl(&self.file).is_ok_and(|flags| flags.contains(OFlags::DIRECT))
+        files::is_direct(&self.file)
     }
 
     /// Prepares a write at a block boundary or at the end of the furthest write. It zeroes the rest of its last block.
