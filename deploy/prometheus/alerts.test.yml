@@ -600,6 +600,18 @@ tests:
               runbook: "docs/runbook.md#declarationnotapplied"
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_problem{kind="IssuerUnreachable", instance="n1:8222", reason="https://id.example.com"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetIssuerUnreachable, eval_time: 22m}
+      - alertname: NatsfleetIssuerUnreachable
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222", reason: "https://id.example.com"}
+            exp_annotations:
+              summary: "n1:8222 cannot get the keys of the issuer https://id.example.com."
+              runbook: "docs/runbook.md#issuerunreachable"
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_problem{kind="GatewayDown", instance="n1:8222", reason="west"}', values: _x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetGatewayDown, eval_time: 19m}

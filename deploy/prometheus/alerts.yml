@@ -404,6 +404,13 @@ groups:
         annotations:
           summary: "Stream {{ $labels.account }} > {{ $labels.stream }} is not as the configuration declares it; see the log."
           runbook: docs/runbook.md#declarationnotapplied
+      - alert: NatsfleetIssuerUnreachable
+        expr: max by (instance, reason) (natsfleet_problem{kind="IssuerUnreachable"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot get the keys of the issuer {{ $labels.reason }}."
+          runbook: docs/runbook.md#issuerunreachable
       - alert: NatsfleetGatewayDown
         expr: max by (instance, reason) (natsfleet_problem{kind="GatewayDown"}) > 0
         for: 1m

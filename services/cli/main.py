@@ -21,6 +21,7 @@ TOOLS = {
     "restore": "services.tools.backup.restore_app",
     "rolling-upgrade": "services.tools.upgrade.app",
     "secret": "services.tools.init.secret_command",
+    "token": "services.router.token_command",
 }
 
 USAGE = """\
@@ -40,6 +41,8 @@ Usage: natsfleet COMMAND [FLAGS]
   init DIR          generate secrets for a new cluster
   secret STEP NAME DIR
                     take one step in the replacement of such a secret
+  token -c CONFIG [FILE]
+                    tell which rule a token of an identity provider matches, or why it is refused
   admin check|drain|balance|spread|finalize [NODE]
                     move Raft leaders or clients, or finalize an upgrade
   admin changes|reload

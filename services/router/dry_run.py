@@ -41,3 +41,7 @@ def check_plan(plan: RolePlan) -> None:
     if options.leafnodes is not None:
         compile_leafnode_config(plan, options, config.directory)
     compile_ocsp(options)
+    if options.fleet.issuers:
+        from services.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
+
+        prepare_issuers(options)

@@ -50,6 +50,7 @@ from services.shared.process.role_plan import LEAF_LISTENER, MQTT_LISTENER, NATS
 from services.shared.process.stall_detector import StallDetector
 
 if TYPE_CHECKING:
+    from services.router.auth.issuers.service import PreparedIssuer
     from services.router.cluster.shared_accounts import SharedAccounts
     from services.router.edge.service import EdgeService
     from services.router.edge.template_file import TemplateFile
@@ -73,6 +74,14 @@ async def serve(plan: RolePlan, channel: ControlChannel | None, core: RouterCore
     async with trio.open_nursery() as nursery:
         await Router(plan, channel, core, nursery).run()
     core.engine.stop()
+
+
+def _prepare_issuers(options: Options) -> list[PreparedIssuer]:
+    if not options.fleet.issuers:
+        return []
+    from services.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
+
+    return prepare_issuers(options)
 
 
 class Router:
@@ -123,6 +132,7 @@ class Router:
             clusters=self._cluster.remote_clusters,
             unreachable_routes=lambda: self._roles.unreachable_routes(),
             ocsp_cache=lambda: self._ocsp.cache_statistics(),
+            unreachable_issuers=lambda: core.logins.issuers.list_unreachable() if core.logins.issuers else [],
         )
         self._system: SystemService = SystemService(plan, core, topology, nursery, request_reload=self._request_reload)
         self._ocsp: OcspService = OcspService(
@@ -162,6 +172,7 @@ class Router:
             )
             leaf_config = self._leafnodes.prepare(options, self._config.directory, self._ocsp.checks_for)
             self._ocsp.apply(self._ocsp.prepare(options))
+            self._apply_issuers(_prepare_issuers(options))
         except ValueError as error:
             self._fail(str(error))
             return
@@ -196,9 +207,23 @@ class Router:
         from services.router.auth.expiry_timer import close_expired_connections, follow_activation_periods
 
         core = self._core
+        if core.logins.expiries is not None:
+            return
         core.logins.expiries = expiries = ExpiryQueue()
         self._nursery.start_soon(close_expired_connections, expiries, core.engine, core.log, name="JWT expiry")
         self._nursery.start_soon(follow_activation_periods, core.imports, name="activation tokens")
+
+    def _apply_issuers(self, prepared: list[PreparedIssuer]) -> None:
+        logins = self._core.logins
+        if logins.issuers is None and prepared:
+            from services.router.auth.issuers.key_sources import KeyCache
+            from services.router.auth.issuers.service import IssuerService
+
+            cache = KeyCache(self._config.options, router_number=self._plan.router_number)
+            logins.issuers = IssuerService(self._nursery, cache, self._core.log)
+            self._start_jwt_expiry()
+        if logins.issuers is not None:
+            logins.issuers.apply(prepared)
 
     def _share_accounts(self) -> None:
         from services.router.cluster.shared_accounts import SharedAccounts
@@ -338,12 +363,13 @@ class Router:
                 self._cluster.prepare(options, self._ocsp.checks_for),
             )
             leaf_config = self._leafnodes.prepare(options, config.directory, self._ocsp.checks_for)
-            ocsp = self._ocsp.prepare(options)
+            ocsp, issuers = self._ocsp.prepare(options), _prepare_issuers(options)
         except ValueError as error:
             self._core.log.error(f"Failed to apply the new configuration: {error}")
             return
         previous = self._config.options
         self._config.apply(options, config)
+        self._apply_issuers(issuers)
         self._ocsp.apply(ocsp)
         self._cluster.reload(layers)
         self._listeners.apply(handshakers)

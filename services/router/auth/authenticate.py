@@ -2,11 +2,13 @@
 
 The result is a pure function of the CONNECT options, the connection context and the directory. Checks run in
 nats-server's order, which determines the error that is logged when several apply. JWTs are checked in `jwt_validation`.
-With auth callout, the result is a `Delegate` that an external service decides.
+With auth callout, the result is a `Delegate` that an external service decides. The tokens of identity providers are
+checked in `issuers`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
@@ -47,6 +49,7 @@ from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
+    from services.router.auth.issuers.keys import KeySet
     from services.shared.config.options.authorization import CalloutOptions
     from services.shared.identity.certificates import PeerCertificate
 
@@ -66,7 +69,8 @@ class AuthContext(Struct, frozen=True, kw_only=True):
 
     `nonce` is the nonce sent in INFO, if any. `remote_ip` reflects any PROXY header. `certificate` is the verified peer
     certificate, if any. `proxy_key` identifies the trusted proxy of an earlier CONNECT. `now_ns` is the wall-clock time
-    for JWT validation. `cid`, `tls_version` and `tls_cipher` are passed to an auth callout service.
+    for JWT validation. `cid`, `tls_version` and `tls_cipher` are passed to an auth callout service. `issuer_keys`
+    returns the known keys of the issuer with a URL.
 
     A console login `needs_secret` unless its browser is local. A browser reaches the console through proxies and from
     other sites' pages, which cannot reach the client port.
@@ -85,6 +89,7 @@ class AuthContext(Struct, frozen=True, kw_only=True):
     tls_cipher: str = ""
     is_console: bool = False
     needs_secret: bool = False
+    issuer_keys: Callable[[str], KeySet] | None = None
 
 
 def authenticate(*, connect_options: ConnectOptions, context: AuthContext, directory: AuthDirectory) -> AuthResult:
@@ -157,6 +162,11 @@ def reject_auth(
     )
 
 
+def reject_token(rejected: Rejected, reason: str) -> Rejected:
+    """Add to the log why a token of an identity provider was refused."""
+    return replace(rejected, log_text=f"{rejected.log_text} - {reason}")
+
+
 def effective_limits(account: Account, directory: AuthDirectory, user: User | None = None) -> ConnectionLimits:
     """Return the tightest of the server, account and user limits."""
     payload = [account.max_payload_bytes, directory.max_payload_bytes]
@@ -185,8 +195,26 @@ class _AuthAttempt:
             return self.reject(claimed_identity(self.connect_options), _NO_SECRET_MESSAGE)
         if self.directory.operator_mode and self.policy.auth_required:
             return self.check_jwt(self.connect_options.jwt or self.directory.default_sentinel)
+        if self.directory.issuers and not self.policy.map_certificates and self.connect_options.issued_token:
+            return self.check_issued_token()
+        return self.check_without_issuers()
+
+    def check_without_issuers(self) -> AuthResult:
         result, callout = self.check_configured_users(), self.directory.callout
         return result if callout is None else self.apply_callout(result, callout)
+
+    def check_issued_token(self) -> AuthResult:
+        """The rules decide a token that names one of the issuers. Any other may be a password, or for an auth callout."""
+        # Lazy imports: only needed with issuers.
+        from services.router.auth.issuers.tokens import TokenError
+        from services.router.auth.issuers.users import check_token
+
+        try:
+            result = check_token(self.connect_options.issued_token, context=self.context, directory=self.directory)
+        except TokenError as error:
+            other = self.check_without_issuers()
+            return reject_token(other, str(error)) if isinstance(other, Rejected) else other
+        return (self.check_options(result.identity) or result) if isinstance(result, Authorized) else result
 
     def apply_callout(self, local: _LocalResult, callout: CalloutOptions) -> AuthResult:
         """Delegate the login unless the `auth_callout` block exempts it. The service sees the user found locally."""

@@ -6,6 +6,7 @@ case-insensitive, `null` leaves a field unchanged, and a second CONNECT is merge
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from msgspec import Struct
@@ -15,6 +16,7 @@ from services.router.auth.errors import MalformedConnectError
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
+_JWT_START: Final = re.compile(r"(?:eyJ|eyA|ewo|ew0)[\w=-]{12,}\.", re.ASCII)
 _INT_MIN: Final = -(1 << 63)
 _INT_MAX: Final = (1 << 63) - 1
 
@@ -48,6 +50,16 @@ class ConnectOptions(Struct, frozen=True, kw_only=True):
     """The client ID of an MQTT client."""
 
     __repr__ = repr_without("password", "auth_token", "jwt", "sig", "proxy_sig")
+
+    @property
+    def issued_token(self) -> str:
+        """The token or the password, if it may be a JWT of an identity provider."""
+        return next(filter(looks_like_jwt, (self.auth_token, self.password)), "")
+
+
+def looks_like_jwt(text: str) -> bool:
+    """Return whether the text starts with a JSON object in base64 and a dot."""
+    return _JWT_START.match(text) is not None
 
 
 DEFAULT_CONNECT_OPTIONS: Final = ConnectOptions()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from services.router.auth.connect_options import looks_like_jwt
 from services.router.auth.result import REDACTED
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
@@ -31,7 +32,7 @@ def redact_connect(arguments: bytes) -> str:
     end = 0
     for field in _FIELD.finditer(text):
         name, colon, value = field.groups()
-        if colon is None or not _is_secret(name):
+        if colon is None or not (_is_secret(name) or (name == '"user"' and looks_like_jwt(value[1:]))):
             continue
         if value in ("{", "["):
             return "".join(parts) + text[end : field.start(3)] + REDACTED

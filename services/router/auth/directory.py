@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from services.router.auth.jwt_validation import JwtCredentials
     from services.shared.config.options.accounts import AccountClaims, AccountOptions
     from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
+    from services.shared.config.options.issuers import IssuerOptions, IssuerRule
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
     from services.shared.config.options.node import Options
     from services.shared.config.options.tls import TlsOptions
@@ -78,6 +79,8 @@ class UserKind(Enum):
     JWT = "jwt"
     CALLOUT = "callout"
     """Admitted by an auth callout service."""
+    ISSUER = "issuer"
+    """Admitted with a token of an identity provider."""
 
 
 class Account(Struct, frozen=True, kw_only=True):
@@ -180,6 +183,8 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
     default_sentinel: str = ""
     callout: CalloutOptions | None = None
     callout_timeout_ns: int = AUTH_TIMEOUT_NS
+    issuers: Mapping[str, IssuerOptions] = MappingProxyType({})
+    """By URL. A rule without permissions has been given its account's default."""
 
     __repr__ = repr_without("default_sentinel")
 
@@ -238,6 +243,7 @@ def compile_directory_in_steps(options: Options, *, synthetic_secret: str) -> St
         default_sentinel=options.default_sentinel,
         callout=callout,
         callout_timeout_ns=options.authorization.timeout_ns or default_auth_timeout_ns(options.tls),
+        issuers=MappingProxyType(_issuers(options)),
         has_resolver=options.operators.has_dynamic_resolver,
         pinned=frozenset((*options.operators.pinned, system or "") if options.operators.pinned else ()),
     )
@@ -270,6 +276,19 @@ def _account(account: AccountOptions, *, is_system: bool) -> Account:
     )
 
 
+def _issuers(options: Options) -> dict[str, IssuerOptions]:
+    if not options.fleet.issuers:
+        return {}
+    defaults = {account.name: account.default_permissions for account in options.accounts}
+    defaults[GLOBAL_ACCOUNT] = options.authorization.permissions
+
+    def complete(rule: IssuerRule) -> IssuerRule:
+        parse_connection_types(rule.connection_types)
+        return replace(rule, permissions=rule.permissions or defaults.get(rule.account))
+
+    return {each.url: replace(each, rules=tuple(map(complete, each.rules))) for each in options.fleet.issuers}
+
+
 def _mapped_types(options: Options) -> Iterator[ConnectionType]:
     """Yield the connection types whose listener has `verify_and_map` set."""
     if maps_certificates(options.tls):
@@ -291,7 +310,7 @@ def _configured_users(options: Options, *, mapped_types: frozenset[ConnectionTyp
 
 
 def _user(user: UserOptions, *, account: str, mapped_types: frozenset[ConnectionType]) -> User:
-    types = _connection_types(user.connection_types)
+    types = parse_connection_types(user.connection_types)
     mappable = bool(mapped_types & types if types else mapped_types)
     return User(
         kind=UserKind.NKEY if user.nkey else UserKind.PASSWORD,
@@ -307,7 +326,8 @@ def _user(user: UserOptions, *, account: str, mapped_types: frozenset[Connection
 
 
 @lru_cache(maxsize=128)
-def _connection_types(names: tuple[str, ...]) -> frozenset[ConnectionType]:
+def parse_connection_types(names: tuple[str, ...]) -> frozenset[ConnectionType]:
+    """Raise AuthConfigError for an unknown name."""
     requested = [name.upper() for name in names]
     unknown = [name for name in requested if name not in ConnectionType.__members__]
     if unknown:
@@ -337,7 +357,13 @@ def _synthetic_user(options: Options, *, system: str | None, secret: str) -> tup
     only_system = [account.name for account in options.accounts] == [system]
     block = options.authorization
     without_block = not block.defined and block == type(block)()
-    if not only_system or not without_block or options.no_auth_user or options.operators.enabled:
+    if (
+        not only_system
+        or not without_block
+        or options.no_auth_user
+        or options.operators.enabled
+        or options.fleet.issuers
+    ):
         return ()
     return (User(kind=UserKind.PASSWORD, name=f"nats-{secret}", secret=secret),)
 
@@ -347,7 +373,7 @@ def _listeners(
 ) -> dict[ListenerKind, ListenerPolicy]:
     block = options.authorization
     single = _single_user(block, proxy_required=block.proxy_required)
-    required = options.operators.enabled or bool(users) or single is not None
+    required = options.operators.enabled or bool(users or options.fleet.issuers) or single is not None
     timeout_ns = block.timeout_ns or default_auth_timeout_ns(options.tls)
     client = ListenerPolicy(
         auth_required=required,

@@ -4,12 +4,30 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from typing import Final
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
+from services.router.auth.directory import ListenerKind
 from services.router.auth.result import Authorized
 
 STALE_ENTRIES_MAX: Final = 1024
 """The heap is rebuilt when its cancelled and replaced deadlines outnumber the others by this many."""
+TRACKING_NS: Final = 2_000_000_000
+"""The engine waits this long for the response to a request, so it needs to know of no earlier request."""
+
+
+class ExpiryStep(Enum):
+    """What is due. A NATS client with a token of an issuer takes the last two steps, and any other client the first."""
+
+    CLOSE = auto()
+    TRACK_REQUESTS = auto()
+    CLOSE_WHEN_ANSWERED = auto()
+
+
+class Deadline(NamedTuple):
+    at_ns: int
+    error: str
+    step: ExpiryStep
 
 
 class ExpiryQueue:
@@ -18,7 +36,7 @@ class ExpiryQueue:
     __slots__ = ("_expiries", "_queue", "on_earlier_deadline")
 
     def __init__(self) -> None:
-        self._expiries: dict[int, tuple[int, str]] = {}
+        self._expiries: dict[int, Deadline] = {}
         self._queue: list[tuple[int, int]] = []
         self.on_earlier_deadline: Callable[[], None] = lambda: None
 
@@ -28,30 +46,39 @@ class ExpiryQueue:
         if credentials is None or credentials.expires_ns is None:
             self._expiries.pop(cid, None)
             return
-        self._expiries[cid] = (credentials.expires_ns, credentials.expiry_error)
-        heapq.heappush(self._queue, (credentials.expires_ns, cid))
-        if self._queue[0] == (credentials.expires_ns, cid):
+        if authorized.issuer and authorized.listener is not ListenerKind.MQTT:
+            at_ns, step = credentials.expires_ns - TRACKING_NS, ExpiryStep.TRACK_REQUESTS
+        else:
+            at_ns, step = credentials.expires_ns, ExpiryStep.CLOSE
+        self._set(cid, Deadline(at_ns, credentials.expiry_error, step))
+
+    def _set(self, cid: int, deadline: Deadline) -> None:
+        self._expiries[cid] = deadline
+        heapq.heappush(self._queue, (deadline.at_ns, cid))
+        if self._queue[0] == (deadline.at_ns, cid):
             self.on_earlier_deadline()
         if len(self._queue) > 2 * len(self._expiries) + STALE_ENTRIES_MAX:
-            self._queue = sorted((at_ns, waiting) for waiting, (at_ns, _) in self._expiries.items())
+            self._queue = sorted((each.at_ns, waiting) for waiting, each in self._expiries.items())
 
     def cancel(self, cid: int) -> None:
         """Remove a closed connection's deadline."""
         self._expiries.pop(cid, None)
 
-    def pop_expired(self, now_ns: int) -> list[tuple[int, str]]:
-        """Remove and return the expired connections, each with the error to send."""
-        expired: list[tuple[int, str]] = []
+    def pop_expired(self, now_ns: int) -> list[tuple[int, Deadline]]:
+        """Remove and return the deadlines that have passed, by connection."""
+        expired: list[tuple[int, Deadline]] = []
         while (next_ns := self.next_ns()) is not None and next_ns <= now_ns:
             _, cid = heapq.heappop(self._queue)
-            expired.append((cid, self._expiries.pop(cid)[1]))
+            expired.append((cid, deadline := self._expiries.pop(cid)))
+            if deadline.step is ExpiryStep.TRACK_REQUESTS:
+                self._set(cid, Deadline(deadline.at_ns + TRACKING_NS, deadline.error, ExpiryStep.CLOSE_WHEN_ANSWERED))
         return expired
 
     def next_ns(self) -> int | None:
         """Return the earliest deadline, if any."""
         while self._queue:
             at_ns, cid = self._queue[0]
-            if cid in self._expiries and self._expiries[cid][0] == at_ns:
+            if cid in self._expiries and self._expiries[cid].at_ns == at_ns:
                 return at_ns
             heapq.heappop(self._queue)
         return None

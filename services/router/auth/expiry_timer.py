@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from services.router.accounts.import_installer import ImportInstaller
-from services.router.auth.expiry_queue import ExpiryQueue
+from services.router.auth.expiry_queue import ExpiryQueue, ExpiryStep
 from services.shared.config.units import SECOND
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.ticks import deadline_after
@@ -28,9 +28,17 @@ async def close_expired_connections(expiries: ExpiryQueue, engine: ForwardingEng
         next_ns = expiries.next_ns()
         with trio.move_on_at(deadline_after(POLL_INTERVAL_NS) if next_ns is None else _next_check(next_ns)):
             await earlier.wait()
-        for cid, text in expiries.pop_expired(WALL_CLOCK.now_ns()):
+        expired = expiries.pop_expired(WALL_CLOCK.now_ns())
+        if any(deadline.step is ExpiryStep.TRACK_REQUESTS for _, deadline in expired):
+            engine.track_requests()
+        for cid, (_, text, step) in expired:
+            if step is ExpiryStep.TRACK_REQUESTS:
+                continue
             log.debug(f"cid:{cid} - {text}")
-            engine.close(cid, errors.CLOSES[text], text)
+            if step is ExpiryStep.CLOSE:
+                engine.close(cid, errors.CLOSES[text], text)
+            else:
+                engine.close_when_answered(cid)
 
 
 async def follow_activation_periods(imports: ImportInstaller) -> None:

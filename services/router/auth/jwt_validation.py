@@ -141,6 +141,8 @@ class JwtCredentials(Struct, frozen=True, kw_only=True):
     max_subscriptions: int
     expires_ns: int | None = None
     expiry_error: str = ""
+    claims_json: bytes = b""
+    """The claims of an identity provider's token. `issuer` is then the provider's URL, and `jwt` is empty."""
 
     __repr__ = repr_without("jwt")
 

@@ -1,4 +1,4 @@
-"""Runs the slow steps of logins in the background: account lookup, bcrypt, auth callout and the opening of streams."""
+"""Runs the slow steps of logins in the background: account lookup, bcrypt, auth callout, keys and the opening of streams."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from services.router.auth.result import (
     Authorized,
     AuthResult,
     AwaitAccount,
+    AwaitKeys,
     AwaitStreams,
     CheckPassword,
     Delegate,
@@ -151,6 +152,10 @@ class LoginWaits:
             case AwaitAccount():
                 await self._lookup.wait_for(pending.account)
                 facts.looked_up_accounts.add(pending.account)
+            case AwaitKeys():
+                assert self._logins.issuers is not None, "a server with issuers has their keys"
+                await self._logins.issuers.wait_for(pending)
+                facts.fetched_issuers.add(pending.issuer)
             case AwaitStreams():
                 await self._opening.wait_for(pending.account)
             case CheckPassword():

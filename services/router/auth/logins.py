@@ -1,8 +1,8 @@
 """The one path from CONNECT to an admitted or rejected connection, for clients, MQTT clients and leafnodes.
 
-A login may have to wait for bcrypt, the resolver, an auth callout service or its account's streams. A wait only
-establishes a fact, such as "this password matches that hash". The decision is made again after every wait, from the
-configuration of that moment, and is applied without another wait.
+A login may have to wait for bcrypt, the resolver, an auth callout service, an issuer's keys or its account's streams.
+A wait only establishes a fact, such as "this password matches that hash". The decision is made again after every wait,
+from the configuration of that moment, and is applied without another wait.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect, reject_over_limit
-from services.router.auth.connect_options import ConnectOptions
+from services.router.auth.connect_options import ConnectOptions, looks_like_jwt
 from services.router.auth.directory import AuthDirectory
 from services.router.auth.result import (
     REDACTED,
     Authorized,
     AuthResult,
     AwaitAccount,
+    AwaitKeys,
     AwaitStreams,
     CheckPassword,
     Delegate,
@@ -41,6 +42,7 @@ from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.router.auth.expiry_queue import ExpiryQueue
+    from services.router.auth.issuers.service import IssuerService
 
 
 class Login(Struct, frozen=True, kw_only=True):
@@ -79,16 +81,19 @@ class CalloutAnswer(Struct, frozen=True):
 class Facts:
     """What the waits of one login have established. `password_matches` is keyed by hash."""
 
-    __slots__ = ("callout", "looked_up_accounts", "password_matches")
+    __slots__ = ("callout", "fetched_issuers", "looked_up_accounts", "password_matches")
 
     def __init__(self) -> None:
         self.looked_up_accounts: set[str] = set()
+        self.fetched_issuers: set[str] = set()
         self.password_matches: dict[str, bool] = {}
         self.callout: CalloutAnswer | None = None
 
     def apply_to(self, result: AuthResult) -> AuthResult:
         """Resolve those steps of a pending result whose outcome is known."""
         if isinstance(result, AwaitAccount) and result.account in self.looked_up_accounts:
+            return result.on_failure
+        if isinstance(result, AwaitKeys) and result.issuer in self.fetched_issuers:
             return result.on_failure
         if isinstance(result, CheckPassword) and result.hash in self.password_matches:
             result = result.on_success if self.password_matches[result.hash] else result.on_failure
@@ -116,7 +121,7 @@ class Waits(Protocol):
 class Logins:
     """Decides and completes logins. `wall_ns` is the clock for JWT validation.
 
-    `waits` is set once the event loop runs. `expiries` is set in operator mode and with auth callout.
+    `waits` is set once the event loop runs. `expiries` is set in operator mode, with auth callout and with `issuers`.
     """
 
     __slots__ = (
@@ -126,6 +131,7 @@ class Logins:
         "has_usage_limits",
         "is_opening",
         "is_unconfirmed",
+        "issuers",
         "unchecked",
         "user_counts",
         "waits",
@@ -145,6 +151,7 @@ class Logins:
         self.is_unconfirmed: Callable[[str], bool] = lambda account: False
         """Whether logins to a loaded account still have to wait for other servers."""
         self.expiries: ExpiryQueue | None = None
+        self.issuers: IssuerService | None = None
         self.is_opening: Callable[[str], bool] = lambda account: False
         """Whether logins to an account have to wait for streams to open."""
         self.unchecked: set[int] = set()
@@ -164,6 +171,8 @@ class Logins:
         directory, context = login.directory(), login.client.auth_context
         if directory.operator_mode:
             context = replace(context, now_ns=self.wall_ns())
+        elif directory.issuers and self.issuers is not None:
+            context = replace(context, now_ns=self.wall_ns(), issuer_keys=self.issuers.keys)
         if login.connect_options is None:
             return authenticate_without_connect(context=context, directory=directory)
         result = authenticate(connect_options=login.connect_options, context=context, directory=directory)
@@ -229,10 +238,11 @@ class Logins:
     def _reject(self, login: Login, rejected: Rejected) -> None:
         prefix, name = login.client.log_prefix, rejected.identity.user
         is_unknown = bool(name) and rejected.account is None and name not in login.directory().users
-        if is_unknown and login.client.auth_context.is_console:
+        if is_unknown and (login.client.auth_context.is_console or looks_like_jwt(name)):
             # People type tokens and passwords into the wrong field of a form.
             identity = replace(rejected.identity, user=REDACTED)
-            rejected = replace(rejected, identity=identity, log_text=identity.auth_error_message, debug_texts=())
+            text = rejected.log_text.replace(quote(name), quote(REDACTED))
+            rejected = replace(rejected, identity=identity, log_text=text, debug_texts=())
         for text in rejected.debug_texts:
             self._log.debug(f"{prefix} - {text}")
         self._log.error(f"{prefix} - {rejected.log_text}")

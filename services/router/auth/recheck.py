@@ -66,7 +66,7 @@ def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
             return _recheck_token(before, user=user, after=after, policy=policy)
         case UserKind.NKEY:
             new_user = after.nkeys.get(user.name)
-        case UserKind.JWT | UserKind.CALLOUT:
+        case UserKind.JWT | UserKind.CALLOUT | UserKind.ISSUER:
             raise TypeError("use recheck_jwt_user() for JWT users")
         case UserKind.PASSWORD | UserKind.SINGLE:
             new_user = after.users.get(user.name) or _single_named(user.name, policy)

@@ -87,7 +87,7 @@ class Authorized(Struct, frozen=True, kw_only=True):
     """The connection is bound to `account` as `user`.
 
     `user` is None if authentication is off. `proxy_key` is the trusted proxy's key, if any. `warning` is logged without
-    the connection prefix.
+    the connection prefix. `issuer` is the URL of the identity provider whose token named the user, if there is one.
     """
 
     account: Account
@@ -98,6 +98,7 @@ class Authorized(Struct, frozen=True, kw_only=True):
     connection_type: ConnectionType
     proxy_key: str = ""
     warning: str = ""
+    issuer: str = ""
 
     @property
     def permissions(self) -> Permissions | None:
@@ -178,7 +179,19 @@ class AwaitStreams(Struct, frozen=True, kw_only=True):
     account: str
 
 
-PendingAuth: TypeAlias = CheckPassword | AwaitAccount | AwaitStreams | Delegate
+class AwaitKeys(Struct, frozen=True, kw_only=True):
+    """A token from this `address` names a key of its issuer that the server lacks.
+
+    Fetch the keys and authenticate again; use `on_failure` if that changes nothing.
+    """
+
+    issuer: str
+    key_id: str
+    address: str
+    on_failure: Rejected
+
+
+PendingAuth: TypeAlias = CheckPassword | AwaitAccount | AwaitKeys | AwaitStreams | Delegate
 """Results that require an asynchronous step."""
 
 AuthResult: TypeAlias = Authorized | Rejected | PendingAuth

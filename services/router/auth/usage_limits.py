@@ -42,6 +42,8 @@ def user_key(authorized: Authorized) -> bytes:
     """
     identity, user = authorized.identity, authorized.user
     assert user is not None, "only users have limits of their own"
+    if authorized.issuer:
+        return _key(authorized.account.name, user.name, authorized.issuer)
     return _key(authorized.account.name, identity.nkey or identity.user or user.name)
 
 

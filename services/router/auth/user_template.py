@@ -1,4 +1,4 @@
-"""Expand the permission template of a scoped signing key for a user.
+"""Expand the permission template of a scoped signing key for a user. The rules of issuers expand theirs in the same way.
 
 Subjects may contain functions such as `{{name()}}`. A tag with several values yields one subject per value.
 """
@@ -10,7 +10,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import product
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Protocol
 
 from services.router.auth.directory import Account
 from services.shared.identity.errors import ClaimsError
@@ -26,32 +26,53 @@ _BRACES: Final = re.compile(r"\{\{[^}]+(\}\})?")
 """Also matches braces that are not closed, so that no text is searched twice."""
 
 
+class TemplateValues(Protocol):
+    """The placeholders of one kind of template. `origin` and `noun` name the source of the values in errors."""
+
+    syntax: re.Pattern[str]
+    origin: str
+    noun: str
+
+    def evaluate(self, placeholder: re.Match[str]) -> Sequence[str]:
+        """Return the values of a match of `syntax`."""
+
+
+class SubjectLists(NamedTuple):
+    allow: list[str]
+    deny: list[str]
+
+
 def expand_template(template: dict[str, Any], claims: Claims, *, account: Account) -> dict[str, Any]:
     """Substitute the user's values into the template. Missing limits are unlimited. Raise ClaimsError on failure."""
     expanded: dict[str, Any] = {"subs": UNLIMITED, "payload": UNLIMITED} | template
-    values = _TemplateValues(claims, account)
+    values = _UserJwtValues(claims, account)
     for side in ("pub", "sub"):
         block = get_claim(template, side, dict)
-        allow, deny = get_strings(block, "allow"), get_strings(block, "deny")
-        allowed = _expand_subjects(allow, values, required=False)
-        denied = _expand_subjects(deny, values, required=True)
-        if allow and not allowed:
-            denied = [*denied, ">"]  # an empty allow list would allow everything
-        expanded[side] = {"allow": allowed, "deny": denied}
+        expanded[side] = expand_lists(get_strings(block, "allow"), get_strings(block, "deny"), values)._asdict()
     return expanded
 
 
-def _expand_subjects(patterns: Sequence[str], template_values: _TemplateValues, *, required: bool) -> list[str]:
+def expand_lists(allow: Sequence[str], deny: Sequence[str], values: TemplateValues) -> SubjectLists:
+    """Expand the publish or the subscribe permissions. Raise ClaimsError on failure."""
+    allowed = _expand_subjects(allow, values, required=False)
+    denied = _expand_subjects(deny, values, required=True)
+    if allow and not allowed:
+        denied = [*denied, ">"]  # an empty allow list would allow everything
+    return SubjectLists(allowed, denied)
+
+
+def _expand_subjects(patterns: Sequence[str], template_values: TemplateValues, *, required: bool) -> list[str]:
     """Expand each template. A missing tag or invalid subject is an error if `required`, and is skipped otherwise."""
     subjects: list[str] = []
+    invalid = f"{template_values.origin} generated invalid permissions"
     for pattern in patterns:
         closed = [braces for braces in _BRACES.finditer(pattern) if braces[1]]
-        calls = [call for braces in closed if (call := _CALL.fullmatch(pattern, *braces.span()))]
+        calls = [call for braces in closed if (call := template_values.syntax.fullmatch(pattern, *braces.span()))]
         if len(closed) != len(calls):
-            raise ClaimsError(f"User JWT generated invalid permissions: {quote(pattern)} is not a valid template")
-        values = [template_values.evaluate(call[1].lower(), call[2].strip()) for call in calls]
+            raise ClaimsError(f"{invalid}: {quote(pattern)} is not a valid template")
+        values = [template_values.evaluate(call) for call in calls]
         if required and not all(values):
-            raise ClaimsError(f"User JWT generated invalid permissions: {quote(pattern)} names a tag that is missing")
+            raise ClaimsError(f"{invalid}: {quote(pattern)} names a {template_values.noun} that is missing")
         if len(subjects) + math.prod(map(len, values)) > RESULTS_MAX and calls:
             raise ClaimsError(f"template expansion exceeds limit: {RESULTS_MAX}")
         for chosen in product(*values):
@@ -60,7 +81,7 @@ def _expand_subjects(patterns: Sequence[str], template_values: _TemplateValues, 
             if FORBIDDEN.isdisjoint("".join(chosen)) and all(map(is_valid_subject, subject.split(" "))):
                 subjects.append(subject)
             elif required:
-                raise ClaimsError(f"User JWT generated invalid permissions: {quote(subject)} is not a valid subject")
+                raise ClaimsError(f"{invalid}: {quote(subject)} is not a valid subject")
     return subjects
 
 
@@ -72,8 +93,12 @@ def _substitute(pattern: str, calls: Sequence[re.Match[str]], values: Sequence[s
     return "".join((*parts, pattern[offset:]))
 
 
-class _TemplateValues:
+class _UserJwtValues:
     """The values of the template functions for one user."""
+
+    syntax = _CALL
+    origin = "User JWT"
+    noun = "tag"
 
     def __init__(self, claims: Claims, account: Account) -> None:
         self._simple = {
@@ -86,7 +111,8 @@ class _TemplateValues:
         self._sorted: dict[str, list[int]] = {}
         """The positions of the tags in alphabetical order, from the first use of a function on."""
 
-    def evaluate(self, name: str, argument: str) -> Sequence[str]:
+    def evaluate(self, placeholder: re.Match[str]) -> Sequence[str]:
+        name, argument = placeholder[1].lower(), placeholder[2].strip()
         if name in self._tags:
             return self._find_tag_values(name, argument.lower())
         if name not in self._simple or argument:

@@ -244,7 +244,8 @@ class ConnectHandler:
             admit=partial(self._admit, client, connect_options, metadata),
             on_rejected=partial(self._on_rejected, client, connect_options),
         )
-        if metadata is None and (connect_options.jwt or connect_options.sig):
+        has_token = self.config.directory.issuers and connect_options.issued_token
+        if metadata is None and (connect_options.jwt or connect_options.sig or has_token):
             self.start_signed_login(login)
         else:
             self.logins.start(login)

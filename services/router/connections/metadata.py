@@ -82,10 +82,14 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     callout_jwt: str = ""
     """The user JWT of an auth callout reply. Unlike `jwt`, it is never reported."""
-    callout_permissions: Permissions | None = None
-    callout_expires_ns: int | None = None
+    token_claims: bytes = b""
+    """The claims of an issuer's token, for a reload. They are never reported."""
 
-    __repr__ = repr_without("jwt", "callout_jwt")
+    # Set for the users of an auth callout and of issuers, which the configuration does not list.
+    granted_permissions: Permissions | None = None
+    granted_expires_ns: int | None = None
+
+    __repr__ = repr_without("jwt", "callout_jwt", "token_claims")
 
     @property
     def auth_ip(self) -> str:
@@ -98,7 +102,7 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return "" if self.bearer else self.jwt
 
     def configured_user(self, directory: AuthDirectory) -> User | None:
-        """Return the connection's user, if the directory has it. It has no JWT users and no callout users."""
+        """Return the connection's user, if the directory has it. It has no users of JWTs, callouts or issuers."""
         match self.user_kind:
             case UserKind.PASSWORD:
                 return directory.users.get(self.username)
@@ -127,12 +131,14 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
         if user is None or user.credentials is None:
             return metadata
         is_callout = user.kind is UserKind.CALLOUT
+        is_granted = is_callout or user.kind is UserKind.ISSUER
         return replace(
             metadata,
             jwt="" if is_callout else user.credentials.jwt,
             callout_jwt=user.credentials.jwt if is_callout else "",
-            callout_permissions=authorized.permissions if is_callout else None,
-            callout_expires_ns=user.credentials.expires_ns if is_callout else None,
+            token_claims=user.credentials.claims_json,
+            granted_permissions=authorized.permissions if is_granted else None,
+            granted_expires_ns=user.credentials.expires_ns if is_granted else None,
             bearer=user.credentials.bearer,
             issuer=user.credentials.issuer,
             jwt_name=user.credentials.name,

@@ -95,6 +95,7 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
 
 def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory: AuthDirectory) -> LeafPolicy:
     """Compile the policy. Users in the `leafnodes` block, if any, replace the client users."""
+    directory = replace(directory, issuers=MappingProxyType({}))  # A leafnode could not renew a token.
     open_accounts = frozenset(account for account, domain in options.default_js_domain.items() if not domain)
     domain, has_jetstream = options.js_domain, options.jetstream is not None
     is_declared = bool(domain.name) or domain.extension_hint == "will_extend"

@@ -139,6 +139,8 @@ class Reloader:
         before, after = self._before.directory, self._after.directory
         if metadata.user_kind in (UserKind.JWT, UserKind.CALLOUT):
             return _recheck_jwt(metadata, before=before, after=after, now_ns=self._core.logins.wall_ns())
+        if metadata.user_kind is UserKind.ISSUER:
+            return _recheck_token(metadata, after)
         authorized = _restore_authorization(metadata, before)
         return SILENT_CLOSE if authorized is None else recheck(authorized, after)
 
@@ -215,6 +217,19 @@ def _recheck_jwt(
 
     identity = UserIdentity.from_label(metadata.identity)
     return recheck_callout_user(session, identity=identity, before=before, after=after, now_ns=now_ns)
+
+
+def _recheck_token(metadata: ConnectionMetadata, after: AuthDirectory) -> RecheckResult:
+    from services.router.auth.issuers.users import TokenSession, recheck_token_user  # Lazy import: only with issuers.
+
+    session = TokenSession(
+        claims_json=metadata.token_claims,
+        expires_ns=metadata.granted_expires_ns or 0,
+        listener=metadata.listener,
+        connection_type=metadata.connection_type,
+        proxy_key=metadata.proxy_key,
+    )
+    return recheck_token_user(session, name=metadata.username, account=metadata.account, after=after)
 
 
 def _restore_authorization(metadata: ConnectionMetadata, directory: AuthDirectory) -> Authorized | None:

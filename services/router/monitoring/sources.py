@@ -25,7 +25,7 @@ from services.shared.engine.views import AccountView, ConnectionView, Totals
 from services.shared.process.control import ReloadRejections
 from services.shared.process.steps import Steps, convert_in_steps
 from services.shared.system.jetstream_status import JetStreamSummary
-from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps
+from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps, UnreachableIssuer
 from services.shared.system.requests import Requester
 
 if TYPE_CHECKING:
@@ -73,6 +73,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     departed_sites: Callable[[], list[EdgeSite]] = list
     enrolment: Callable[[], Enrolment | None] = lambda: None
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
+    unreachable_issuers: Callable[[], list[UnreachableIssuer]] = list
     siblings: Callable[[], Sequence[Counters]] = tuple
     """The counters of the node's other routers."""
     sibling_links: Callable[[], Collection[int]] = tuple

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from services.router.system.tracer import Tracer
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
-    from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment
+    from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, UnreachableIssuer
     from services.shared.system.requests import Requester
 
 
@@ -79,6 +79,7 @@ class Topology(Struct, frozen=True, kw_only=True):
     departed_sites: Callable[[], list[EdgeSite]] = list
     enrolment: Callable[[], Enrolment | None] = lambda: None
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
+    unreachable_issuers: Callable[[], list[UnreachableIssuer]] = list
 
     def route_links(self) -> Links:
         """Return the routes to each server."""
@@ -529,6 +530,7 @@ class SystemService:
             departed_sites=self._topology.departed_sites,
             enrolment=self._topology.enrolment,
             ocsp_cache=self._topology.ocsp_cache,
+            unreachable_issuers=self._topology.unreachable_issuers,
             is_lame_duck=lambda: self.events.is_lame_duck,
             long_steps=self.long_steps.totals,
             internal_errors=self._internal_errors.by_role,

@@ -111,7 +111,7 @@ def load_options(
     if not flags.config_file:
         return LoadedConfig(options=_with_flags(Options(), flags, read_file))
     # Imported lazily to speed up startup without a config file.
-    from services.shared.config.fallbacks import CLIENT_TOKEN, ParsedFile
+    from services.shared.config.fallbacks import CLIENT_TOKEN, ISSUERS, ParsedFile
 
     files, listed = ConfigFiles(), list[str]()
 
@@ -126,8 +126,9 @@ def load_options(
         check=lambda loaded: check(loaded.options),
     )
     loaded: LoadedConfig = load(allowed=allowed_fallbacks)
-    if CLIENT_TOKEN in loaded.fallbacks and not demands_credentials(loaded.options):
-        loaded = load(allowed=loaded.fallbacks - {CLIENT_TOKEN})  # Its error must stop the node, or the port is open.
+    needed = {ISSUERS} if demands_credentials(loaded.options) else {ISSUERS, CLIENT_TOKEN}
+    if needed & loaded.fallbacks:
+        loaded = load(allowed=loaded.fallbacks - needed)  # Their errors must stop the node, or the port is open.
     return replace(loaded, files=replace(files, drop_ins=tuple(listed)))
 
 
@@ -140,9 +141,9 @@ def _recording(read_file: ReadFile, record: dict[str, bytes]) -> ReadFile:
 
 
 def demands_credentials(options: Options) -> bool:
-    """Return whether the `authorization` block or an operator keeps out a client without credentials."""
+    """Return whether the `authorization` block, an issuer or an operator keeps out a client without credentials."""
     authorization = options.authorization
-    has_users = bool(authorization.token or authorization.user or authorization.users)
+    has_users = bool(authorization.token or authorization.user or authorization.users or options.fleet.issuers)
     return (has_users or options.operators.enabled) and not options.no_auth_user
 
 

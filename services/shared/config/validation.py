@@ -45,6 +45,7 @@ def validate_options(options: Options) -> None:
     if options.operators.enabled:
         _check_operators(options)
     check_callout(options)
+    _check_issuers(options)
     if options.fleet.account_server is not None and not (options.operators.enabled and options.operators.is_full):
         raise ValidationError("fleet account_server needs an operator and a resolver of type full")
     _check_no_auth_user(options.no_auth_user, options)
@@ -78,6 +79,22 @@ def validate_options(options: Options) -> None:
         _check_jetstream(options)
     elif options.fleet.declarations:
         raise ValidationError(f"{options.fleet.declarations[0].origin}: declared streams and buckets need JetStream")
+
+
+def _check_issuers(options: Options) -> None:
+    if not options.fleet.issuers:
+        return
+    if options.operators.enabled:
+        raise ValidationError("fleet issuers cannot be combined with an operator, whose accounts sign their own users")
+    known = {_GLOBAL_ACCOUNT, *(account.name for account in options.accounts)}
+    if not options.system_account and not options.no_system_account:
+        known.add("$SYS")
+    for issuer in options.fleet.issuers:
+        for rule in issuer.rules:
+            if rule.account not in known:
+                raise ValidationError(
+                    f"a rule of the issuer {issuer.url} names the unknown account {quote(rule.account)}"
+                )
 
 
 def _check_edge_account(name: str, options: Options) -> None:

@@ -138,6 +138,10 @@ def _check_router(name: str, router: RouterReport) -> Iterator[Problem]:
     for cluster in router.missing_gateways:
         cause = f"{name} has a gateway to {cluster} in its configuration, and no connection to any server there."
         yield _build("GatewayDown", _Object(name), f"cannot reach the cluster {cluster}", cause, reason=cluster)
+    for issuer in router.unreachable_issuers:
+        effect = "Tokens that a new key signs cannot log in" if issuer.keys else "None of its tokens can log in"
+        title, cause = f"cannot get the keys of the issuer {issuer.url}", f"{effect}. The error is: {issuer.error}."
+        yield _build("IssuerUnreachable", _Object(name), title, cause, since_s=issuer.since_s, reason=issuer.url)
 
 
 def _check_consumers(report: JetStreamReport) -> Iterator[Problem]:

@@ -81,6 +81,7 @@ KINDS: Final[Mapping[str, Kind]] = {
         "warning", "Correct the files. The node keeps using the previous ones until it restarts."
     ),
     "CredentialExpiring": Kind("warning", "Renew it, and reload the configuration."),
+    "IssuerUnreachable": Kind("warning", "Check the identity provider, the route to it, and the issuer's files."),
     "LoginsFailing": Kind("warning", "Find the client at that address, and correct its credentials or block it."),
     "MessagesRepaired": Kind("warning", "Check the node's disk. No message was lost."),
     "ReplicaQuarantined": Kind("warning", "Inspect the files with `natsfleet store`, and then delete them."),

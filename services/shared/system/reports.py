@@ -211,6 +211,15 @@ class Enrolment(msgspec.Struct, frozen=True, kw_only=True):
     unapplied: list[UnappliedDeclaration] = []
 
 
+class UnreachableIssuer(msgspec.Struct, frozen=True):
+    """An identity provider whose keys could not be read since this Unix time. `keys` counts those still in use."""
+
+    url: str
+    error: str
+    since_s: float
+    keys: int
+
+
 class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `NODEZ`."""
 
@@ -239,6 +248,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     harms: list[Harm] = []
     near_limits: list[LimitUse] = []
     missing_gateways: list[str] = []
+    unreachable_issuers: list[UnreachableIssuer] = []
     expected_leafnodes: list[str] = []
     revoked_leafnodes: list[str] = []
     unapplied: list[UnappliedDeclaration] = []

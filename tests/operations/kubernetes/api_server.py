@@ -17,12 +17,13 @@ from tests.operations.kubernetes.chart import NAMESPACE, find_program
 
 
 class ApiServer(ExitStack):
-    """`environment` makes kubectl and Helm its administrator."""
+    """`environment` makes kubectl and Helm its administrator. `url` is also the issuer of its tokens."""
 
     def __init__(self, folder):
         super().__init__()
         self._folder, self._authority = folder, CertificateAuthority(folder)
         self._port, self._etcd_port, self._peer_port = free_ports(3)
+        self.url, self.ca_file = f"https://127.0.0.1:{self._port}", self._authority.ca_file
         self._token = secrets.token_hex(16)
         self.environment = self.log_in("administrator", self._token)
 
@@ -43,7 +44,7 @@ class ApiServer(ExitStack):
             f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port={self._port}
             --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/24
             --tls-cert-file={certificate.cert_file} --tls-private-key-file={certificate.key_file}
-            --token-auth-file=tokens.csv --authorization-mode=RBAC --service-account-issuer=https://127.0.0.1
+            --token-auth-file=tokens.csv --authorization-mode=RBAC --service-account-issuer={self.url}
             --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key""",
         )
 
@@ -65,7 +66,7 @@ class ApiServer(ExitStack):
 
     def log_in(self, user, token):
         """Return the variables with which kubectl and Helm use a token."""
-        cluster = {"server": f"https://127.0.0.1:{self._port}", "certificate-authority": str(self._authority.ca_file)}
+        cluster = {"server": self.url, "certificate-authority": str(self.ca_file)}
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
             "users": [{"name": user, "user": {"token": token}}],

@@ -146,8 +146,9 @@ class Sessions:
 
     async def needs_credentials(self, visitor: Visitor) -> bool:
         """Guess it. A server whose only account is the system account asks for them, but admits clients without."""
-        has_only_system_account = bool(self._options().accounts) and self._is_operator(GLOBAL_ACCOUNT)
-        return not has_only_system_account and await asks_for_credentials(self._dialer, visitor)
+        options = self._options()
+        is_open = bool(options.accounts) and self._is_operator(GLOBAL_ACCOUNT) and not options.fleet.issuers
+        return not is_open and await asks_for_credentials(self._dialer, visitor)
 
     def is_system(self, session: Session) -> bool:
         return session.identity.account == system_account(self._options())

@@ -83,6 +83,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
             for name in dict.fromkeys(each.name for each in gateways)
             if clusters is not None and name != clusters.name and clusters.outbound(name) is None
         ],
+        unreachable_issuers=sources.unreachable_issuers(),
         expected_leafnodes=sorted({*options.fleet.expected_leafnodes, *enrolment.joined}),
         revoked_leafnodes=enrolment.revoked,
         unapplied=enrolment.unapplied,

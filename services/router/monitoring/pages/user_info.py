@@ -37,8 +37,8 @@ class UserInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
 def user_info(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns: int) -> UserInfo:
     """Render a connection's user, account, permissions and remaining lifetime."""
     user = _jwt_user(metadata, directory, now_ns=now_ns) if metadata.jwt else metadata.configured_user(directory)
-    permissions = metadata.callout_permissions or (user.permissions if user else None)
-    expires_ns = user.credentials.expires_ns if user and user.credentials else metadata.callout_expires_ns
+    permissions = metadata.granted_permissions or (user.permissions if user else None)
+    expires_ns = user.credentials.expires_ns if user and user.credentials else metadata.granted_expires_ns
     return UserInfo(
         user=metadata.user,
         account=metadata.account,

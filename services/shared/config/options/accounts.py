@@ -123,6 +123,8 @@ class AccountOptions(Struct, frozen=True, kw_only=True):
     name: str
     nkey: str = ""
     users: tuple[UserOptions, ...] = ()
+    default_permissions: Permissions | None = None
+    """Already applied to `users`. The rules of issuers need them too."""
     limits: AccountLimits = AccountLimits()
     jetstream: AccountJetStream | None = None
     mappings: tuple[SubjectMapping, ...] = ()

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.authorization import ProxiesOptions
     from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
     from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
+    from services.shared.config.options.issuers import IssuerOptions
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
@@ -132,6 +133,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""
     """Like `authorization { token }`, which cannot be combined with a user of the system account."""
+    issuers: tuple[IssuerOptions, ...] = ()
+    """The identity providers whose tokens log in."""
     auto_finalize: bool = False
     """Switch to the newest stored format as soon as all nodes can read it."""
     reload_certificates: bool = False

@@ -398,6 +398,8 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         yield "Reloaded: JetStream limits"
     if old.fleet.account_server != new.fleet.account_server:
         yield "Reloaded: fleet account_server"
+    if old.fleet.issuers != new.fleet.issuers:
+        yield "Reloaded: fleet issuers"
     yield from _proxy_lines(_trusted_proxies(old), _trusted_proxies(new))
 
 

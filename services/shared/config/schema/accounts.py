@@ -141,7 +141,7 @@ def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOpti
     default = fields.pop("default_permissions", None)
     account = apply_fields(AccountOptions(name=name), fields)
     if isinstance(default, Permissions):
-        account = replace(account, users=with_default_permissions(account.users, default))
+        account = replace(account, users=with_default_permissions(account.users, default), default_permissions=default)
     return account
 
 

@@ -92,6 +92,12 @@ def _edge(entry: Entry) -> EdgeOptions | None:
     return None if entry.value.data is False else parse_edge(entry)
 
 
+def _issuers(entry: Entry) -> object:
+    from services.shared.config.schema.issuers import parse_issuers  # Lazy import: few nodes have any.
+
+    return parse_issuers(entry)
+
+
 def _client_token(entry: Entry) -> str:
     if not (token := string(entry)):
         raise entry.error("client_token must not be empty")
@@ -258,6 +264,7 @@ _RULES: Final = table(
     ("long_step", "long_step_ns", _positive_duration),
     ("data_dir", "data_dir", string),
     ("client_token", "client_token", _client_token),
+    ("issuers", "issuers", _issuers),
     ("auto_finalize", "auto_finalize", boolean),
     ("stream_sync_intervals", "stream_sync_intervals", boolean),
     ("local_reads", "local_reads", boolean),

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from services.shared.config.errors import Diagnostics
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions
@@ -59,12 +61,29 @@ def build_options(
     fields["ignored_options"] = tuple(dict.fromkeys(context.ignored_options))
     fields["file_warnings"] = tuple(dict.fromkeys((*base.file_warnings, *context.replacements)))
     options = apply_fields(base, fields)
+    if options.fleet.issuers:
+        options = _with_room_for_tokens(options, is_set=bool(fields.get("max_control_line_bytes")))
     if options.operators.enabled:
         from services.shared.config.jwt.pushed_accounts import with_pushed_accounts
         from services.shared.config.jwt.trusted_accounts import with_operator_defaults, with_trusted_accounts
 
         options = with_trusted_accounts(with_pushed_accounts(with_operator_defaults(options), read_stored_jwts))
     return options, diagnostics
+
+
+def _with_room_for_tokens(options: Options, *, is_set: bool) -> Options:
+    """Raise the default of `max_control_line`, or warn about a value that is too low for the largest tokens."""
+    from services.shared.config.options.issuers import CONTROL_LINE_BYTES
+
+    if not is_set:
+        return replace(options, max_control_line_bytes=CONTROL_LINE_BYTES)
+    if options.max_control_line_bytes >= CONTROL_LINE_BYTES:
+        return options
+    warning = (
+        f"max_control_line is {options.max_control_line_bytes}, so longer tokens of issuers cannot log in; "
+        f"remove it, or set it to {CONTROL_LINE_BYTES}"
+    )
+    return replace(options, file_warnings=(*options.file_warnings, warning))
 
 
 # Block schemas are imported lazily to keep startup fast.

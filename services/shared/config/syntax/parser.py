@@ -38,6 +38,7 @@ _NEVER_NULL: Final = frozenset(
             "user username password pass alternate_password token client_token",
             "jwt_cookie user_cookie pass_cookie token_cookie",
             "publish pub import subscribe sub export allow resolver_pinned_accounts account local ca_file",
+            "issuers claims",
             "allowed_origins allowed_origin allow_origins allow_origin origins origin",
             "store_dir storedir store data_dir name domain js_domain",
             "key ek encryption_key prev_key prev_ek prev_encryption_key",

@@ -30,14 +30,18 @@ def authorized_until(expires_ns: int | None) -> Authorized:
     )
 
 
+def pop_errors(queue: ExpiryQueue, now_ns: int) -> list[tuple[int, str]]:
+    return [(cid, deadline.error) for cid, deadline in queue.pop_expired(now_ns)]
+
+
 def test_connections_expire_in_order() -> None:
     queue, woken = ExpiryQueue(), list[int | None]()
     queue.on_earlier_deadline = lambda: woken.append(queue.next_ns())
     for cid, expires_ns in enumerate((30, 10, None, 20)):
         queue.schedule(cid, authorized_until(expires_ns))
     assert woken == [30, 10]
-    assert queue.pop_expired(5) == []
-    assert queue.pop_expired(20) == [(1, "10"), (3, "20")]
+    assert pop_errors(queue, 5) == []
+    assert pop_errors(queue, 20) == [(1, "10"), (3, "20")]
     assert queue.next_ns() == 30
 
 
@@ -49,8 +53,8 @@ def test_rescheduling_replaces_deadline() -> None:
     queue.schedule(1, authorized_until(None))
     queue.schedule(2, authorized_until(5))
     queue.cancel(3)
-    assert queue.pop_expired(10) == [(2, "5")]
-    assert queue.pop_expired(100) == [(0, "20")]
+    assert pop_errors(queue, 10) == [(2, "5")]
+    assert pop_errors(queue, 100) == [(0, "20")]
     assert queue.next_ns() is None
 
 
@@ -63,4 +67,4 @@ def test_closed_connections_use_no_memory_behind_an_earlier_deadline() -> None:
         queue.cancel(cid)
     assert sys.getallocatedblocks() - blocks < 10_000
     queue.schedule(1, later)
-    assert queue.pop_expired(100) == [(0, "10"), (1, "20")]
+    assert pop_errors(queue, 100) == [(0, "10"), (1, "20")]

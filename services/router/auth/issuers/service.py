@@ -1,0 +1,105 @@
+"""The router's entry point to the keys of issuers. The router imports it only if the configuration has issuers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from services.router.auth.issuers.key_keeper import KeyKeeper
+from services.router.auth.issuers.key_sources import KeyCache, fetch_keys, read_issuer_files
+from services.router.auth.issuers.keys import NO_KEYS, KeySet, KeySetError
+from services.router.auth.result import AwaitKeys
+from services.shared.config.options.issuers import IssuerOptions
+from services.shared.config.options.node import Options
+from services.shared.system.reports import UnreachableIssuer
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
+
+
+class PreparedIssuer(NamedTuple):
+    """An issuer whose files are valid. `file_keys` are those of its `keys_file`."""
+
+    options: IssuerOptions
+    file_keys: KeySet
+
+
+def prepare_issuers(options: Options) -> list[PreparedIssuer]:
+    """Read the files of the issuers. Raise ValueError if one is missing or invalid."""
+    return [PreparedIssuer(issuer, read_issuer_files(issuer)) for issuer in options.fleet.issuers]
+
+
+class IssuerService:
+    """Runs a `KeyKeeper` for each configured issuer."""
+
+    def __init__(self, nursery: trio.Nursery, cache: KeyCache, log: Logger) -> None:
+        self._nursery = nursery
+        self._cache = cache
+        self._log = log
+        self._running = dict[str, KeyKeeper]()
+        self._writing = trio.Lock()
+        self._cached = dict[tuple[str, str], bytes]()
+        """The document in each cache file that this process has written, by the issuer's URL and its `keys_url`."""
+
+    def keys(self, url: str) -> KeySet:
+        return self._running[url].keys if url in self._running else NO_KEYS
+
+    async def wait_for(self, pending: AwaitKeys) -> None:
+        """Wait for a fetch. One that a reload interrupts is repeated with the new options."""
+        asked = None
+        while (keeper := self._running.get(pending.issuer)) is not None and keeper is not asked:
+            await keeper.wait_for(pending.key_id, address=pending.address)
+            asked = keeper
+
+    def list_unreachable(self) -> list[UnreachableIssuer]:
+        return [problem for each in self._running.values() if (problem := each.problem) is not None]
+
+    def apply(self, prepared: list[PreparedIssuer]) -> None:
+        """Follow a new configuration. Every issuer's keys are fetched again, so a reload picks up a withdrawn key."""
+        previous, self._running = self._running, {}
+        for issuer, file_keys in prepared:
+            keys = file_keys if issuer.keys.file else self._find_known_keys(issuer, previous)
+            keeper = KeyKeeper(
+                issuer.url,
+                keys,
+                refresh_s=issuer.keys.refresh_ns / 1e9,
+                fetch=partial(self._fetch, issuer),
+                on_fetched=partial(self._save, issuer),
+                log=self._log,
+            )
+            self._running[issuer.url] = keeper
+            self._nursery.start_soon(keeper.run, name="issuer keys")
+        for keeper in previous.values():
+            keeper.stop()
+
+    def _find_known_keys(self, issuer: IssuerOptions, previous: Mapping[str, KeyKeeper]) -> KeySet:
+        if (known := previous.get(issuer.url)) is not None:
+            return known.keys
+        if not self._cache.directory:
+            self._log.warn(
+                f"The keys of the issuer {issuer.url} will not survive a restart, because neither store_dir nor "
+                "fleet data_dir is set"
+            )
+        return self._cache.read(issuer)
+
+    async def _fetch(self, issuer: IssuerOptions) -> KeySet:
+        reason = "an internal error, which the log shows"
+        with Boundary(self._log, "a fetch of an issuer's keys"):
+            try:
+                return await fetch_keys(issuer.url, issuer.keys)
+            except KeySetError as error:
+                reason = str(error)
+        raise KeySetError(reason)
+
+    async def _save(self, issuer: IssuerOptions, keys: KeySet) -> None:
+        name = (issuer.url, issuer.keys.url)
+        if issuer.keys.file or self._cached.get(name) == keys.document:
+            return
+        try:
+            async with self._writing:
+                await trio.to_thread.run_sync(self._cache.write, issuer, keys)
+                self._cached[name] = keys.document
+        except OSError as error:
+            self._log.warn(f"Cannot cache the keys of the issuer {issuer.url}: {error}")
