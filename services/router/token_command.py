@@ -74,7 +74,7 @@ def _build_parser() -> argparse.ArgumentParser:
         "natsfleet token",
         "Checks a token of an identity provider as a server with this configuration would, and tells which rule it "
         "matches or why it is refused. It needs no running server, and fetches the issuer's keys itself.",
-        example="kubectl create token till --audience nats | natsfleet token -c nats.conf",
+        example="natsfleet token -c nats.conf till.jwt",
         exit_codes="0 if the token would log in, 1 if not or on a failure, 2 for wrong usage",
     )
     parser.add_argument("file", nargs="?", default="-", metavar="FILE", help="has the token (default: standard input)")

@@ -81,8 +81,10 @@ def _load_key(members: dict[str, Any]) -> PyJWK | None:
         is_for_signatures = members.get("use", "sig") == "sig" and "verify" in members.get("key_ops", ["verify"])
         if not is_for_signatures or "d" in members or not isinstance(members.get("kid", ""), str):
             return None  # With "d", everybody who can read the set has the private key.
+        if members.get("alg") not in (None, *ALGORITHMS):
+            return None
         key = PyJWK(members)
-    except (PyJWTError, KeyError, NotImplementedError, TypeError, ValueError):
+    except (PyJWTError, KeyError, TypeError, ValueError):
         return None
     name = key.algorithm_name
     if name not in ALGORITHMS or (name in _CURVES and members.get("crv") != _CURVES[name]):

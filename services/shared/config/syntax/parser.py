@@ -38,7 +38,6 @@ _NEVER_NULL: Final = frozenset(
             "user username password pass alternate_password token client_token",
             "jwt_cookie user_cookie pass_cookie token_cookie",
             "publish pub import subscribe sub export allow resolver_pinned_accounts account local ca_file",
-            "issuers claims",
             "allowed_origins allowed_origin allow_origins allow_origin origins origin",
             "store_dir storedir store data_dir name domain js_domain",
             "key ek encryption_key prev_key prev_ek prev_encryption_key",
@@ -195,7 +194,8 @@ class _Parser:
         frame = self._frames[-1]
         if isinstance(frame.data, list):
             raise ParseError(f"{self._position(token)}: an array cannot contain null")
-        if frame.key.lower() in _NEVER_NULL:
+        is_of_issuer = {"fleet", "issuers"} <= {each.key.lower() for each in self._frames}  # A rule would match more.
+        if is_of_issuer or frame.key.lower() in _NEVER_NULL:
             kind = NullSecretError if frame.key.lower() in _LOGIN_SECRETS else ParseError
             raise kind(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
 

@@ -1,5 +1,7 @@
 """The errors and side effects of `fleet { issuers }`."""
 
+import json
+
 import pytest
 
 from services.shared.config.errors import ConfigError
@@ -50,6 +52,14 @@ def with_rule(text):
 def test_errors(text, error):
     with pytest.raises(ConfigError, match=error):
         validate_options(options(text))
+
+
+def test_null_does_not_remove_a_condition():
+    rule = {"account": "$G", "claims": {"groups": "tills", "tenant": None}}
+    text = json.dumps({"fleet": {"issuers": [{"issuer": "https://id.example.com", "audience": "a", "rules": [rule]}]}})
+    loaded = options(text)
+    assert [each.values for each in loaded.fleet.issuers[0].rules[0].conditions] == [("tills",), ("null",)]
+    assert '"tenant" is null' in loaded.file_warnings[0]
 
 
 def test_issuers_close_the_port():
