@@ -283,14 +283,16 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.close(cid, reason.0, text.as_deref()));
     }
 
-    /// Starts to note the requests of the present clients, for `close_when_answered`.
-    fn track_requests(&self) {
-        self.submit(|engine, _| engine.track_requests());
+    /// Starts to note the requests of these clients, or of all present ones, for `close_when_answered`.
+    #[pyo3(signature = (cids=None))]
+    fn track_requests(&self, cids: Option<Vec<u64>>) {
+        self.submit(move |engine, _| engine.track_requests(cids));
     }
 
-    /// Closes a client for the server's shutdown once its requests have been answered, or after about 2 s.
-    fn close_when_answered(&self, cid: u64) {
-        self.submit(move |engine, now_ns| engine.close_when_answered(cid, now_ns));
+    /// Like `close`, once the client's requests have been answered, or after about 2 s.
+    #[pyo3(signature = (cid, reason, text=None))]
+    fn close_when_answered(&self, cid: u64, reason: In<CloseReason>, text: Option<String>) {
+        self.submit(move |engine, now_ns| engine.close_when_answered(cid, reason.0, text, now_ns));
     }
 
     /// Sends an INFO line to the connections that accept asynchronous INFO.

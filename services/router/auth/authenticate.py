@@ -210,7 +210,7 @@ class _AuthAttempt:
         from services.router.auth.issuers.users import check_token
 
         try:
-            result = check_token(self.connect_options.issued_token, context=self.context, directory=self.directory)
+            result = check_token(self.connect_options, context=self.context, directory=self.directory)
         except TokenError as error:
             other = self.check_without_issuers()
             return reject_token(other, str(error)) if isinstance(other, Rejected) else other

@@ -15,6 +15,7 @@ from services.shared.process.ticks import deadline_after
 from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
 
 POLL_INTERVAL_NS: Final = 30 * SECOND
 """Maximum sleep, so that wall-clock adjustments are noticed."""
@@ -29,16 +30,16 @@ async def close_expired_connections(expiries: ExpiryQueue, engine: ForwardingEng
         with trio.move_on_at(deadline_after(POLL_INTERVAL_NS) if next_ns is None else _next_check(next_ns)):
             await earlier.wait()
         expired = expiries.pop_expired(WALL_CLOCK.now_ns())
-        if any(deadline.step is ExpiryStep.TRACK_REQUESTS for _, deadline in expired):
-            engine.track_requests()
+        if tracked := [cid for cid, deadline in expired if deadline.step is ExpiryStep.TRACK_REQUESTS]:
+            engine.track_requests(tracked)
         for cid, (_, text, step) in expired:
             if step is ExpiryStep.TRACK_REQUESTS:
                 continue
-            log.debug(f"cid:{cid} - {text}")
+            log.debug(f"cid:{cid} - {text or errors.USER_AUTHENTICATION_EXPIRED}")
             if step is ExpiryStep.CLOSE:
                 engine.close(cid, errors.CLOSES[text], text)
             else:
-                engine.close_when_answered(cid)
+                engine.close_when_answered(cid, CloseReason.AUTHENTICATION_EXPIRED, text or None)
 
 
 async def follow_activation_periods(imports: ImportInstaller) -> None:

@@ -225,6 +225,7 @@ def _recheck_token(metadata: ConnectionMetadata, after: AuthDirectory) -> Rechec
     session = TokenSession(
         claims_json=metadata.token_claims,
         expires_ns=metadata.granted_expires_ns or 0,
+        lang=metadata.lang,
         listener=metadata.listener,
         connection_type=metadata.connection_type,
         proxy_key=metadata.proxy_key,

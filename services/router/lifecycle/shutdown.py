@@ -43,7 +43,7 @@ async def wait_until(is_done: Callable[[], bool], *, timeout_s: float = STEP_TIM
 async def close_clients(engine: ForwardingEngine, *, grace_ns: int) -> None:
     """Close every client once its tracked requests are answered, and wait for its output, within the grace period."""
     for cid in engine.client_ids():
-        engine.close_when_answered(cid)
+        engine.close_when_answered(cid, CloseReason.SERVER_SHUTDOWN)
     await _wait_for_no_clients(engine, timeout_s=STEP_TIMEOUT_S)
     for cid in engine.client_ids():
         engine.close(cid, CloseReason.SERVER_SHUTDOWN)
@@ -90,7 +90,7 @@ async def evict_clients(
     random.shuffle(views)
     pause_ns = eviction_pause_ns(clients=len(views), window_ns=duration_ns - grace_ns)
     for view in views:
-        engine.close_when_answered(view.cid)
+        engine.close_when_answered(view.cid, CloseReason.SERVER_SHUTDOWN)
         await trio.sleep(random.uniform(pause_ns / 2, pause_ns) / 1e9)
     await _wait_for_no_clients(engine, timeout_s=LAST_ANSWERS_S)
 

@@ -213,10 +213,10 @@ class ForwardingEngine:
         """Accepts a CONNECT: applies the admission, drops the connection's old subscriptions and resumes it."""
     def close(self, cid: int, reason: CloseReason, text: str | None = ...) -> None:
         """Closes a connection, with an `-ERR` first if `text` is given."""
-    def track_requests(self) -> None:
-        """Starts to note the requests of the present clients, for `close_when_answered`."""
-    def close_when_answered(self, cid: int) -> None:
-        """Closes a client for the server's shutdown once its requests have been answered, or after about 2 s."""
+    def track_requests(self, cids: Sequence[int] | None = ...) -> None:
+        """Starts to note the requests of these clients, or of all present ones, for `close_when_answered`."""
+    def close_when_answered(self, cid: int, reason: CloseReason, text: str | None = ...) -> None:
+        """Like `close`, once the client's requests have been answered, or after about 2 s."""
     def send_info(self, cids: Sequence[int], info: bytes) -> None:
         """Sends an INFO line to the connections that accept asynchronous INFO."""
     def set_permissions(self, cid: int, permissions: CompiledPermissions | None) -> list[str]:

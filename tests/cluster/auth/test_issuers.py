@@ -220,7 +220,7 @@ async def test_expiry_waits_for_the_response_and_clients_reconnect(provider, log
             await answer(earlier)
         await pace(0.2, why="the service is slow")
         await answer(unanswered)
-        await client.expect_closed()
+        await client.expect_err_and_close("User Authentication Expired")
         assert await answer_to(server, token) == REFUSED
         assert "the token expired at" in server.log_text()
 

@@ -1,4 +1,4 @@
-//! Closes the clients of a server in lame duck mode, each at a moment when it awaits no response.
+//! Closes clients in lame duck mode or when their token expires, each at a moment when it awaits no response.
 
 use crate::connections::ANSWER_NS;
 use crate::engine::Engine;
@@ -12,13 +12,15 @@ const PAUSE_NS: u64 = 250_000_000;
 const CATCH_UP_NS: u64 = 250_000_000;
 const POLL_NS: u64 = 20_000_000;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Eviction {
     slot: u32,
     cid: u64,
     /// The client stays at least until this time, unless it is 0.
     earliest_ns: u64,
     pause_ns: u64,
+    reason: CloseReason,
+    text: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -39,9 +41,9 @@ impl Evictions {
 }
 
 impl Engine {
-    /// Starts to note the requests of the present clients, for `close_when_answered`.
-    pub fn track_requests(&mut self) {
-        for cid in self.conns.client_ids(None) {
+    /// Starts to note the requests of these clients, or of all present ones, for `close_when_answered`.
+    pub fn track_requests(&mut self, cids: Option<Vec<u64>>) {
+        for cid in cids.unwrap_or_else(|| self.conns.client_ids(None)) {
             if let Some(conn) = self.conns.by_cid_mut(cid).filter(|conn| conn.mqtt.is_none()) {
                 conn.unanswered.get_or_insert_default();
             }
@@ -58,15 +60,15 @@ impl Engine {
         cids
     }
 
-    /// Closes a client for the server's shutdown as soon as its requests have been answered.
-    pub fn close_when_answered(&mut self, cid: u64, now_ns: u64) {
+    /// Closes a client as soon as its requests have been answered, with an `-ERR` first if `text` is given.
+    pub fn close_when_answered(&mut self, cid: u64, reason: CloseReason, text: Option<String>, now_ns: u64) {
         let Some(slot) = self.conns.slot_of(cid) else { return };
         let is_slowed = self.conns.get(slot).is_some_and(|conn| conn.is_rate_limited() && !conn.refuses_excess());
         if is_slowed {
             self.set_rate_limits(cid, Vec::new(), now_ns);
         }
         let earliest_ns = if is_slowed { now_ns + CATCH_UP_NS } else { 0 };
-        self.evictions.pending.push(Eviction { slot, cid, earliest_ns, pause_ns: now_ns + ANSWER_NS });
+        self.evictions.pending.push(Eviction { slot, cid, earliest_ns, pause_ns: now_ns + ANSWER_NS, reason, text });
         self.evictions.poll_ns = now_ns;
     }
 
@@ -86,7 +88,7 @@ impl Engine {
             let conn = self.conns.get(eviction.slot).filter(|conn| conn.admission.cid == eviction.cid);
             let is_answered = conn.and_then(|conn| conn.unanswered.as_ref()).is_none_or(|each| each.is_empty());
             match is_answered && eviction.earliest_ns == 0 {
-                true => self.close(eviction.cid, CloseReason::ServerShutdown, None),
+                true => self.close(eviction.cid, eviction.reason, eviction.text.as_deref()),
                 false => self.evictions.pending.push(eviction),
             }
         }

@@ -5,6 +5,8 @@ A connection keeps the token's claims but not its signature, so a reload applies
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import Struct
 
 from services.router.auth.authenticate import (
@@ -14,6 +16,7 @@ from services.router.auth.authenticate import (
     reject_auth,
     reject_token,
 )
+from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
 from services.router.auth.issuers.keys import UnknownKeyError
 from services.router.auth.issuers.rules import fill_permissions, find_rule
@@ -36,20 +39,26 @@ from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.untrusted_json import parse_json
 
+_NATS_PY: Final = "python3"
+"""The `lang` of nats-py. After the error for an expiry it stays closed, and without an error it reconnects."""
+
 
 class TokenSession(Struct, frozen=True, kw_only=True):
     """How a connection logged in with a token. `claims_json` holds the verified claims."""
 
     claims_json: bytes
     expires_ns: int
+    lang: str
     listener: ListenerKind
     connection_type: ConnectionType
     proxy_key: str
 
 
-def check_token(text: str, *, context: AuthContext, directory: AuthDirectory) -> Authorized | Rejected | AwaitKeys:
+def check_token(
+    connect_options: ConnectOptions, *, context: AuthContext, directory: AuthDirectory
+) -> Authorized | Rejected | AwaitKeys:
     """Decide the login of a token. Raise TokenError if it does not name one of the issuers."""
-    token = parse_token(text)
+    token = parse_token(connect_options.issued_token)
     issuer = find_issuer(token.claims, directory.issuers)
     identity = UserIdentity(token=True)
     if directory.listeners[context.listener].proxy_required and not context.proxy_key:
@@ -65,6 +74,7 @@ def check_token(text: str, *, context: AuthContext, directory: AuthDirectory) ->
         session = TokenSession(
             claims_json=token.claims_json,
             expires_ns=expires_ns,
+            lang=connect_options.lang,
             listener=context.listener,
             connection_type=context.connection_type,
             proxy_key=context.proxy_key,
@@ -114,7 +124,7 @@ def _authorize(
         max_payload_bytes=UNLIMITED,
         max_subscriptions=UNLIMITED,
         expires_ns=session.expires_ns,
-        expiry_error=errors.USER_AUTHENTICATION_EXPIRED,
+        expiry_error="" if session.lang == _NATS_PY else errors.USER_AUTHENTICATION_EXPIRED,
     )
     user = User(
         kind=UserKind.ISSUER,
