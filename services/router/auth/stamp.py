@@ -26,7 +26,7 @@ def encode_login(authorized: Authorized) -> bytes:
         return b""
     # The subject of an auth callout's JWT is a key that the server made up for this one connection.
     given = user.credentials.name if user.kind is UserKind.CALLOUT and user.credentials is not None else ""
-    return _encode_field("user", given or user.name)
+    return _encode_field("user", given or user.name) + _encode_field("issuer", authorized.issuer)
 
 
 def encode_site(name: str) -> bytes:
@@ -34,4 +34,4 @@ def encode_site(name: str) -> bytes:
 
 
 def _encode_field(name: str, value: str) -> bytes:
-    return f"&{name}={quote(value, safe='$@/', errors='surrogatepass')}".encode() if value else b""
+    return f"&{name}={quote(value, safe='$@', errors='surrogatepass')}".encode() if value else b""

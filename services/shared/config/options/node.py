@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.authorization import ProxiesOptions
     from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
     from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
+    from services.shared.config.options.issuers import IssuerOptions
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
@@ -155,6 +156,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     client_token: str = ""
     """Like `authorization { token }`, but allows a system user with an nkey. It cannot be combined with
     `authorization`, `no_auth_user` or an operator, and overrides `--auth` with a warning."""
+    issuers: tuple[IssuerOptions, ...] = ()
+    """The [identity providers](docs/howto/identity-provider.md#issuers) whose tokens log in, and the rules for them."""
     auto_finalize: bool = False
     """Switches to the newest [stored format](docs/formats.md) once all nodes can read it, which rules out a
     rollback. It needs no system user."""

@@ -194,7 +194,8 @@ class _Parser:
         frame = self._frames[-1]
         if isinstance(frame.data, list):
             raise ParseError(f"{self._position(token)}: an array cannot contain null")
-        if frame.key.lower() in _NEVER_NULL:
+        is_of_issuer = {"fleet", "issuers"} <= {each.key.lower() for each in self._frames}  # A rule would match more.
+        if is_of_issuer or frame.key.lower() in _NEVER_NULL:
             kind = NullSecretError if frame.key.lower() in _LOGIN_SECRETS else ParseError
             raise kind(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
 
