@@ -17,6 +17,7 @@ from services.shared.client.settings import add_connection_options, resolve_sett
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
 from services.shared.wire.jetstream_values import CAUSES, is_valid_name
+from services.shared.wire.plurals import counted
 from services.tools.command import progress, run_command
 
 
@@ -78,5 +79,6 @@ async def _run(options: argparse.Namespace) -> Outcome:
         raise error
     outcome = Outcome(sent=sent, skipped={each.seq: each.reason for each in skipped})
     if skipped:
-        raise CommandError(f"{len(skipped)} message(s) cannot be sent and stay in {options.stream}", result=outcome)
+        left = counted(len(skipped), "message cannot be sent and stays", "messages cannot be sent and stay")
+        raise CommandError(f"{left} in {options.stream}", result=outcome)
     return outcome

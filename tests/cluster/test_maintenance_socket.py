@@ -40,7 +40,7 @@ def admin(node, *arguments, fails=False):
 
 
 def test_admin_needs_no_login_beside_the_node(node):
-    assert admin(node, "drain")["result"] == "moved 0 leader(s)"
+    assert admin(node, "drain")["result"] == "moved 0 leaders"
     assert "no response from two" in admin(node, "check", "two", "--timeout=1", fails=True)["error"]
 
 

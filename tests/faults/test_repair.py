@@ -120,7 +120,7 @@ async def test_message_is_lost_only_when_every_replica_has_failed(tmp_path: Path
             assert (advisory["count"], advisory["ranges"]) == (1, [[10, 10]])
         for name in cluster.names:
             await wait_for_metric(cluster, name, "lost_messages_total")
-            assert "lost 1 message(s) that no replica can read" in cluster.servers[name].log_text()
+            assert "lost 1 message that no replica can read" in cluster.servers[name].log_text()
         assert await read_all(cluster, "n1") == PAYLOADS[:9] + PAYLOADS[10:]
         await restart(cluster)
         for name in cluster.names:

@@ -196,14 +196,14 @@ async def test_see_what_fills_the_disk_and_purge_it(server, js, operator):
     await operator.click("LOGS")
     await operator.click("Purge")
     await operator.press("Enter")
-    await operator.sees("removes 19 of 19 message(s), which take 951 KiB", "dialog")
+    await operator.sees("removes 19 messages (951 KiB) for good", "dialog")
     await operator.press("Enter")
     await operator.type("#typed", "LOG")
     await operator.press("Enter")
     assert (await js.state("LOGS"))["messages"] == 19
     await operator.type("#typed", "LOGS")
     await operator.press("Enter")
-    await operator.sees("19 message(s) were deleted")
+    await operator.sees("19 messages were deleted")
     assert (await js.api("INFO"))["storage"] < 100
 
 
@@ -251,7 +251,7 @@ async def test_create_change_and_remove_streams_buckets_and_consumers(server, js
     await js.api("STREAM.UPDATE.ORDERS", **config | {"description": "changed meanwhile"})
     for _ in range(5):
         await js.publish("b")
-    await operator.act("Change settings", warned="the oldest 3 message(s)", typing="ORDERS", settings__max_msgs="2")
+    await operator.act("Change settings", warned="the oldest 3 messages", typing="ORDERS", settings__max_msgs="2")
     assert (await js.api("STREAM.INFO.ORDERS"))["config"] == config | {
         "description": "changed meanwhile",
         "max_msgs": 2,
@@ -266,7 +266,7 @@ async def test_create_change_and_remove_streams_buckets_and_consumers(server, js
     await operator.act("Remove the consumer", warned="2 undelivered", typing="worker")
     await operator.click("Streams", "header")
     await operator.click("ORDERS")
-    await operator.act("Remove the stream", warned="2 message(s)", typing="ORDERS")
+    await operator.act("Remove the stream", warned="2 messages", typing="ORDERS")
     await operator.sees("ORDERS is deleted.")
     await operator.click("Buckets", "header")
     await operator.act("Create an object store", name="files")
@@ -280,7 +280,7 @@ async def test_create_change_and_remove_streams_buckets_and_consumers(server, js
         60 * 10**9,
         1,
     )
-    await operator.act("Remove the key-value bucket", warned="1 message(s)", typing="flags")
+    await operator.act("Remove the key-value bucket", warned="1 message of", typing="flags")
     assert (await js.api("STREAM.NAMES"))["streams"] == ["OBJ_files"]
 
 
@@ -294,11 +294,11 @@ async def test_rewind_a_consumer_and_redrive_many_dead_letters(server, js, opera
         await js.ack(await js.next_delivery(), b"+TERM")
     await js.wait_for_messages("DEAD", 300)
     await operator.open_link(server, stream_page("DEAD"))
-    await operator.act("Send all back", warned="270 message(s)", typing="DEAD", subject="*.retry")
-    await operator.sees("270 message(s) are back")
+    await operator.act("Send all back", warned="270 messages", typing="DEAD", subject="*.retry")
+    await operator.sees("270 messages are back")
     await operator.open_link(server, "?page=consumer&account=APP&stream=ORDERS&name=worker")
-    await operator.act("Rewind", warned="gets up to 100 message(s) again", typing="worker", seq="201")
-    await operator.sees("with 370 message(s) to deliver")
+    await operator.act("Rewind", warned="gets up to 100 messages again", typing="worker", seq="201")
+    await operator.sees("with 370 messages to deliver")
     await js.pull("ORDERS", "worker")
     assert (await js.next_delivery()).reply.split(".")[-4] == "201"
     assert [(await js.state(name))["messages"] for name in ("DEAD", "ORDERS")] == [30, 570]

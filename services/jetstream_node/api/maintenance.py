@@ -22,6 +22,7 @@ from services.jetstream_node.schema.errors import ApiError
 from services.shared.engine.operations import META
 from services.shared.system.removal import Removal, RemovalStatus
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.plurals import counted
 
 TRANSFERS_AT_ONCE: Final = 64
 TRANSFER_TIMEOUT_S: Final = 2.0
@@ -96,7 +97,7 @@ class Maintenance:
                 await self._reconciler.wait_transferred(batch, timeout_s=TRANSFER_TIMEOUT_S)
         if failed := len(remaining()):
             raise ApiError(ErrorCode.UNAVAILABLE, f"no follower took over {failed} of {count} groups; see /why/quorum")
-        return f"moved {count} leader(s)"
+        return f"moved {counted(count, 'leader')}"
 
     async def _finalize(self) -> str:
         online = {announcement.node_id: announcement.store_format_max for announcement in self._nodes.online_nodes()}

@@ -20,6 +20,7 @@ from services.shared.engine.stream_events import Incident
 from services.shared.process.ticks import wait_for_tick
 from services.shared.system import reports
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.plurals import counted
 
 CHECK_INTERVAL_S: Final = 1.0
 RECENT_MAX: Final = 100
@@ -118,12 +119,15 @@ class IncidentReporter:
                 self._log.error(f"JetStream found a fault in the files of {name}: {incident.reason}", about)
             case "repaired":
                 self._repaired_messages += incident.messages
-                self._remember("repaired", about, f"{incident.messages} message(s) in {incident.path} were replaced")
+                self._remember(
+                    "repaired", about, f"the node replaced {counted(incident.messages, 'message')} in {incident.path}"
+                )
                 self._log.warn(
-                    f"JetStream repaired {incident.path} of {name}: {incident.messages} message(s) replaced", about
+                    f"JetStream repaired {incident.path} of {name}: {counted(incident.messages, 'message')} replaced",
+                    about,
                 )
             case "lost":
-                self._remember("lost", about, f"no replica could read {incident.messages} message(s)")
+                self._remember("lost", about, f"no replica could read {counted(incident.messages, 'message')}")
                 self._report_loss(group, incident)
             case "replicas_differ":
                 self._log.error(
@@ -156,7 +160,7 @@ class IncidentReporter:
     def _report_loss(self, group: int, incident: Incident) -> None:
         self._lost_messages += incident.messages
         self._log.error(
-            f"JetStream {self._name(group)} lost {incident.messages} message(s) that no replica can read, "
+            f"JetStream {self._name(group)} lost {counted(incident.messages, 'message')} that no replica can read, "
             f"from sequence {incident.ranges[0].first} to {incident.ranges[-1].last}",
             self._about(group),
         )

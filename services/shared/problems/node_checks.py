@@ -8,6 +8,7 @@ from typing import Final
 from services.shared.problems.formatting import format_bytes, format_duration
 from services.shared.problems.kinds import Problem, build_problem
 from services.shared.system.reports import DISK_LOW_SHARE, Expiry, JetStreamReport, RouterReport, StreamName
+from services.shared.wire.plurals import counted
 from services.shared.wire.times import SECOND_NS, rfc3339
 
 FORECAST_S: Final = 4 * 3600
@@ -101,7 +102,7 @@ def _check_disk(report: JetStreamReport, growth: float) -> Iterator[Problem]:
 
 def _check_streams(report: JetStreamReport, sites: Container[str]) -> Iterator[Problem]:
     for stuck in report.findings.stuck_letters:
-        cause = f"{stuck.pending:,} dead letter(s) cannot be stored in {stuck.target}: {stuck.error}."
+        cause = f"{counted(stuck.pending, 'dead letter')} cannot be stored in {stuck.target}: {stuck.error}."
         title = f"{format_title(stuck.stream)} has stuck dead letters"
         yield build_problem("DeadLettersStuck", title, cause, stuck.since_s, stream=stuck.stream)
     for silent in report.findings.silent_sources:
@@ -125,5 +126,5 @@ def _check_repairs(report: JetStreamReport) -> Iterator[Problem]:
         title, cause = f"{format_title(incident.stream)} {state}", f"On {node}, {incident.text}."
         yield build_problem(kind, title, cause, incident.time_s, server=node, stream=incident.stream)
     if findings.quarantined:
-        cause = f"The quarantine directory of its store has {findings.quarantined} entries with damaged data."
+        cause = f"The quarantine directory of its store has {counted(findings.quarantined, 'entry', 'entries')} with damaged data."
         yield build_problem("ReplicaQuarantined", f"{node} has files in quarantine", cause, server=node)

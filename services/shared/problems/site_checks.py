@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from services.shared.problems.formatting import format_bytes, format_duration
 from services.shared.problems.kinds import Problem, build_problem
 from services.shared.system.reports import EdgeSite, RouterReport, SiteBacklog, StreamName
+from services.shared.wire.plurals import counted
 
 WARNING_SHARE: Final = 0.75
 """The warning comes when the oldest unsent message has reached this share of its stream's `max_age`."""
@@ -104,7 +105,9 @@ def _describe_expiry(site: EdgeSite, aged: AgedBacklog) -> str:
     backlog, age = aged.backlog, format_duration(aged.age_s)
     left_s, max_age = backlog.max_age_s - aged.age_s, format_duration(backlog.max_age_s)
     if site.is_connected:
-        state = f"Its stream {backlog.stream} has {backlog.unsent:,} unsent message(s), and the oldest is {age} old."
+        state = (
+            f"Its stream {backlog.stream} has {counted(backlog.unsent, 'unsent message')}, and the oldest is {age} old."
+        )
     else:
         state = f"It is disconnected, so its stream {backlog.stream} can have unsent messages that are {age} old."
     ending = f"leaves {format_duration(left_s)}" if left_s > 0 else "has been reached"

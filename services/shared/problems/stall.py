@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from services.shared.problems.formatting import format_duration
 from services.shared.system.reports import BlockingKey, ConsumerStatus, Trend
+from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
 
 
@@ -11,7 +12,7 @@ def explain_stall(consumer: ConsumerStatus) -> str:
     """Describe the consumer's progress, what it has given up, its trend and its blocking keys."""
     sentences = [_explain_progress(consumer)]
     if consumer.num_given_up:
-        sentences.append(f"It has given up {consumer.num_given_up:,} message(s) at max_deliver, without an ack.")
+        sentences.append(f"It has given up {counted(consumer.num_given_up, 'message')} at max_deliver, without an ack.")
     if consumer.trend is not None:
         sentences += _explain_trend(consumer.trend)
     if keys := "; ".join(map(_describe_key, consumer.blocking_keys)):
@@ -20,12 +21,18 @@ def explain_stall(consumer: ConsumerStatus) -> str:
 
 
 def _describe_key(key: BlockingKey) -> str:
-    waiting = f"at least {key.waiting} message(s) wait" if key.waiting else "the consumer waits"
-    return f"{quote(key.key)}, where {waiting} for the ack of sequence {key.stream_seq} (delivered {key.deliveries} time(s))"
+    waiting = (
+        f"at least {counted(key.waiting, 'message waits', 'messages wait')}" if key.waiting else "the consumer waits"
+    )
+    return f"{quote(key.key)}, where {waiting} for the ack of sequence {key.stream_seq} (delivered {counted(key.deliveries, 'time')})"
 
 
 def _format_rate(per_s: float) -> str:
     return f"{per_s:,.0f}" if per_s >= 10 else f"{per_s:.2g}"
+
+
+def _count_rate(per_s: float, singular: str, plural: str) -> str:
+    return f"{(rate := _format_rate(per_s))} {singular if rate == '1' else plural}"
 
 
 def _explain_trend(trend: Trend) -> list[str]:
@@ -34,9 +41,10 @@ def _explain_trend(trend: Trend) -> list[str]:
         tolerated = f", and it tolerates {format_duration(trend.tolerated_s)}" if trend.tolerated_s else ""
         sentences.append(f"Its oldest waiting message has waited for {format_duration(trend.oldest_age_s)}{tolerated}.")
     if trend.in_per_s or trend.out_per_s or trend.retries_per_s:
-        retries = f", with {_format_rate(trend.retries_per_s)} NAK(s) or ack timeout(s)" if trend.retries_per_s else ""
-        rates = f"{_format_rate(trend.in_per_s)} message(s) arrive and it finishes {_format_rate(trend.out_per_s)}"
-        sentences.append(f"Each second, {rates}{retries}.")
+        retries = f", with {_count_rate(trend.retries_per_s, 'NAK or ack timeout', 'NAKs or ack timeouts')}"
+        arrivals = _count_rate(trend.in_per_s, "message arrives", "messages arrive")
+        rates = f"{arrivals} and it finishes {_format_rate(trend.out_per_s)}"
+        sentences.append(f"Each second, {rates}{retries if trend.retries_per_s else ''}.")
     if trend.caught_up_in_s is not None:
         sentences.append(f"At that rate, it catches up in {format_duration(trend.caught_up_in_s)}.")
     if trend.overtaken_in_s is not None:
@@ -49,7 +57,7 @@ def _explain_trend(trend: Trend) -> list[str]:
 
 def _explain_progress(consumer: ConsumerStatus) -> str:
     subject = f"Consumer {consumer.name}"
-    backlog = f"{consumer.num_pending} undelivered and {consumer.num_ack_pending} unacknowledged message(s)"
+    backlog = f"{consumer.num_pending:,} undelivered and {counted(consumer.num_ack_pending, 'unacknowledged message')}"
     if (trend := consumer.trend) is not None and trend.failing_seq:
         limit = f", while {consumer.held_back}" if "max_ack_pending" in (consumer.held_back or "") else ""
         return f"{subject} has {backlog}, and redelivers sequence {trend.failing_seq} again and again{limit}."
@@ -65,5 +73,5 @@ def _explain_progress(consumer: ConsumerStatus) -> str:
     if consumer.num_pending:
         return f"{subject} is delivering; it has {backlog}."
     if consumer.num_ack_pending:
-        return f"{subject} is waiting for {consumer.num_ack_pending} ack(s), {consumer.num_redelivered} after a redelivery."
+        return f"{subject} is waiting for {counted(consumer.num_ack_pending, 'ack')}, {consumer.num_redelivered:,} after a redelivery."
     return f"{subject} has delivered every message that matches its filter."

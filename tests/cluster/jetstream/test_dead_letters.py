@@ -207,7 +207,7 @@ async def test_redrive_filters_and_restores_messages(server, js):
     forged = ("Stream: JOBS", "Consumer: C", "Reason: terminated", "Subject: JOBS.a")
     await js.publish("DEAD.a", b"forged", *(f"Natsfleet-Dead-Letter-{line}" for line in forged))
     await wait_until_moved(js, 4)
-    assert "would send 2 message(s)" in await redrive(server, "--dry-run", "--consumer", "C", "--limit", "2")
+    assert "would send 2 messages" in await redrive(server, "--dry-run", "--consumer", "C", "--limit", "2")
     assert await read_payloads(js, "JOBS") == []
     # This leaves the same state as an interruption between publish and delete.
     await redrive(server, "--subject", "*.a", "--reason", "terminated", "--keep")

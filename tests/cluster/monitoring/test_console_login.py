@@ -147,7 +147,7 @@ async def test_user_reads_and_changes_messages_and_keys(fleet):
     assert (await console.ask("read_keys", stream="KV_b"))["messages"] == []
     await console.ask("put_key", revision=0, payload="green", **key)
     log = fleet["n1"].log_text()
-    assert "asked to purge ORDERS on 'ORDERS.new': 21 message(s) were deleted" in log and "green" not in log
+    assert "asked to purge ORDERS on 'ORDERS.new': 21 messages were deleted" in log and "green" not in log
 
 
 async def test_only_a_system_user_closes_connections_and_drains_nodes(fleet):

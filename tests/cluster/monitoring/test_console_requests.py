@@ -114,13 +114,11 @@ async def test_redrive_counts_what_it_has_sent_and_skipped(console, js):
     await js.wait_for_messages("DEAD", 3)
     await js.api("STREAM.UPDATE.JOBS", name="JOBS", subjects=["JOBS.a"])
     refusal = await console.refusal("redrive_all", stream="DEAD", sent=5, confirmed=True)
-    assert refusal.startswith(
-        "7 message(s) are back in their origin streams. 1 could not be sent and stay. skipped 2 ("
-    )
+    assert refusal.startswith("7 messages are back in their origin streams. 1 could not be sent and stays. skipped 2 (")
     assert "JOBS does not listen on" in await console.refusal("redrive", stream="DEAD", seq=2, confirmed=True)
     await js.api("STREAM.UPDATE.DEAD", name="DEAD", subjects=["DEAD.>"], deny_delete=True)
     refusal = await console.refusal("redrive_all", stream="DEAD", sent=5, confirmed=True)
-    assert refusal.startswith("after 5 message(s) were sent back: DEAD does not allow deletes")
+    assert refusal.startswith("after 5 messages were sent back: DEAD does not allow deletes")
 
 
 async def test_publish_reports_what_the_stream_answered(console, js, fleet):
@@ -145,7 +143,7 @@ async def test_purge_removes_no_more_than_it_announced(console, js):
         await js.publish(subject)
     impact = (await console.ask("purge", stream="S", subject="S.a", preview=True))["impact"]
     await js.publish("S.a")
-    assert "removes 2 of 3 message(s)" in impact["text"]
+    assert "removes 2 messages of 3" in impact["text"]
     await console.ask("purge", stream="S", subject="S.a", confirmed=True, **impact["fields"])
     assert (await js.state("S"))["messages"] == 2
 
@@ -233,12 +231,12 @@ async def test_each_setting_that_removes_messages_is_announced(console, js):
     for _ in range(10):
         await js.publish("S.a")
     for settings in ({"filter_subjects": "S.b"}, {"inactive_threshold": "1s"}):
-        assert "10 waiting message(s)" in await impact("update_consumer", consumer="C", settings=settings)
+        assert "10 waiting messages" in await impact("update_consumer", consumer="C", settings=settings)
     assert "can then remove" in await impact("rewind", consumer="C", seq=5)
     assert await impact("update_stream", settings={"max_msgs": "4"}) == ""
     await console.ask("update_stream", stream="S", settings={"max_msgs": "4"}, confirmed=True)
     assert (await js.state("S"))["messages"] == 10
-    assert "the oldest 6 message(s)" in await impact("update_stream", settings={"discard": "old"})
+    assert "the oldest 6 messages" in await impact("update_stream", settings={"discard": "old"})
 
 
 async def test_confirmation_does_not_cover_a_new_stream_of_that_name(console, js):

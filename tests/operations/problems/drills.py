@@ -332,7 +332,7 @@ async def service_is_down(site, js):
         await js.request("billing.charge")
 
 
-@drill("ConsumerRedelivering", "NAK(s) or ack timeout(s)", account=JS, consumer="C")
+@drill("ConsumerRedelivering", " or ack timeout", account=JS, consumer="C")
 async def every_job_fails_once(site, js):
     await js.create_stream("S", **MAIN)
     await js.create_consumer("S", "C")

@@ -33,6 +33,7 @@ from services.shared.engine.operations import META
 from services.shared.system.causes import BEING_PURGED
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.plurals import counted
 from services.shared.wire.stored_formats import REPLACEMENT_FORMAT, SWAP_FORMAT
 
 BEGIN_SWAP_S: Final = 2.0
@@ -56,7 +57,7 @@ class Creation(NamedTuple):
 def check_not_purging(account: Account) -> None:
     """Refuse a new stream during a purge. An old one might source from it, answer its gets or send it dead letters."""
     if account.purged_below:
-        raise unavailable(f"{BEING_PURGED} and has {len(account.streams)} stream(s) left, so try again")
+        raise unavailable(f"{BEING_PURGED} and has {counted(len(account.streams), 'stream')} left, so try again")
 
 
 class StreamAssigner:

@@ -26,7 +26,7 @@ const renderContent = ({ headers, payload, formatted, is_binary: isBinary }) => 
 const renderEntry = (message, about, ...controls) => html("li", {},
   html("div", { class: "controls" },
     html("strong", {}, message.key || message.subject),
-    html("span", { class: "muted" }, `${about}${message.size.toLocaleString("en")} bytes, `, renderTime(message.time)),
+    html("span", { class: "muted" }, `${about}${counted(message.size, "byte")}, `, renderTime(message.time)),
     controls),
   renderContent(message));
 

@@ -16,6 +16,8 @@ const svg = (tag, attributes = {}, ...children) =>
   fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 const button = (label, click, attributes = {}) => html("button", { type: "button", click, ...attributes }, label);
 
+const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
+
 const formatAge = (time) => {
   const seconds = (Date.now() - Date.parse(time)) / 1000;
   const units = [["days", 86400], ["hours", 3600], ["min", 60]];

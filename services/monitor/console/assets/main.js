@@ -48,7 +48,7 @@ const createCard = (section) => {
 const render = () => {
   const { page, server, status, problems, silent } = latest;
   whyNoLogin = latest.why_no_login;
-  const summary = problems ? `${problems} problem${problems === 1 ? "" : "s"}` : status && "No problems";
+  const summary = problems ? counted(problems, "problem") : status && "No problems";
   document.title = `${problems ? `(${problems}) ` : ""}${page.title} - ${server}`;
   setText($("server"), server);
   $("status").className = status;

@@ -15,6 +15,7 @@ from services.monitor.console.settings import parse_settings
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ConsumerInfo, JetStream
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.plurals import counted
 from services.shared.wire.times import SECOND_NS, rfc3339
 
 
@@ -71,7 +72,7 @@ class UpdateConsumer(_ConsumerChange, frozen=True, tag="update_consumer"):
             await self._info(api),
             await self._retention_note(api),
         )
-        waiting = f"{info.num_pending + info.num_ack_pending:,} waiting message(s)"
+        waiting = counted(info.num_pending + info.num_ack_pending, "waiting message")
         effects = []
         if new.get("filter_subjects") and note and info.num_pending + info.num_ack_pending:
             effects.append(f"It no longer waits for those of its {waiting} that the new filter leaves out.")
@@ -87,7 +88,7 @@ class UpdateConsumer(_ConsumerChange, frozen=True, tag="update_consumer"):
 class DeleteConsumer(_ConsumerChange, frozen=True, tag="delete_consumer"):
     async def assess(self, api: JetStream) -> Impact:
         info = await self._info(api)
-        backlog = f"{info.num_pending:,} undelivered and {info.num_ack_pending:,} unacknowledged message(s)"
+        backlog = f"{info.num_pending:,} undelivered and {counted(info.num_ack_pending, 'unacknowledged message')}"
         return Impact(f"This removes its position, with {backlog}.{await self._retention_note(api)}", self.consumer)
 
     async def run(self, api: JetStream) -> Outcome:
@@ -102,7 +103,7 @@ class Pause(_ConsumerChange, frozen=True, tag="pause"):
 
     def describe(self) -> str:
         consumer = f"consumer {self.consumer} of {self.stream}"
-        return f"pause {consumer} for {self.minutes} minutes" if self.minutes else f"resume {consumer}"
+        return f"pause {consumer} for {counted(self.minutes, 'minute')}" if self.minutes else f"resume {consumer}"
 
     async def run(self, api: JetStream) -> Outcome:
         until = rfc3339((int(time.time()) + 60 * self.minutes) * SECOND_NS)
@@ -125,15 +126,15 @@ class Rewind(_ConsumerChange, frozen=True, tag="rewind"):
             info.delivered.stream_seq + 1 - max(seq, state.first_seq),
             seq - 1 - info.ack_floor.stream_seq,
         )
-        effects = [f"gets up to {repeated:,} message(s) again"] * (repeated > 0)
-        effects += [f"skips up to {skipped:,} message(s) that it has not acknowledged"] * (skipped > 0)
+        effects = [f"gets up to {counted(repeated, 'message')} again"] * (repeated > 0)
+        effects += [f"skips up to {counted(skipped, 'message')} that it has not acknowledged"] * (skipped > 0)
         text = f"From sequence {seq:,} on, the consumer {' and '.join(effects) or 'goes on as before'}."
         return Impact(text + (await self._retention_note(api) if skipped > 0 else ""), self.consumer)
 
     async def run(self, api: JetStream) -> Outcome:
         response = await send_once(api, self._endpoint("RESET"), {"seq": (seq := await self._find_seq(api))})
         return Outcome(
-            f"The consumer goes on at sequence {seq:,}, with {response.num_pending:,} message(s) to deliver."
+            f"The consumer goes on at sequence {seq:,}, with {counted(response.num_pending, 'message')} to deliver."
         )
 
     async def _find_seq(self, api: JetStream) -> int:

@@ -13,6 +13,7 @@ from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import Selection, get_message
 from services.shared.client.redrive.run import Redrive, Result
 from services.shared.client.redrive.sender import Sender
+from services.shared.wire.plurals import counted
 
 STEP_SEQUENCES: Final = 200
 """One request covers this many, so that it ends before a proxy's timeout."""
@@ -25,7 +26,9 @@ async def _redrive(api: JetStream, stream: str, selection: Selection, sent_befor
     redrive = Redrive(api, sender, stream=info, selection=selection, report=lambda _: None)
     if (result := await redrive.run(dry_run=False, keep=False)).error is not None:
         sent = sent_before + len(result.sent)
-        raise CommandError(f"after {sent:,} message(s) were sent back: {explain(result.error, is_change=True)}")
+        raise CommandError(
+            f"after {counted(sent, 'message was', 'messages were')} sent back: {explain(result.error, is_change=True)}"
+        )
     return result
 
 
@@ -70,7 +73,7 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
         count = await count_messages(api, info, self.subject)
         which = " that have this origin and consumer" if self.origin or self.consumer else ""
         where = " on this subject" if self.subject else ""
-        text = f"Of {count} message(s){where}, the dead letters{which} go back to their origins."
+        text = f"Of {count}{where}, the dead letters{which} go back to their origins."
         return Impact(text, self.stream, {"last_seq": info.state.last_seq})
 
     async def run(self, api: JetStream) -> Outcome:
@@ -91,8 +94,12 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
             result = await _redrive(api, self.stream, selection, sent)
             sent, skipped = sent + len(result.sent), skipped + len(result.skipped)
             why = str(result.skipped[0]) if result.skipped else ""
-        text = f"{sent:,} message(s) are back in their origin streams."
-        text += f" {skipped:,} could not be sent and stay. {why}".rstrip() if skipped else ""
+        text = counted(sent, "message is back in its origin stream.", "messages are back in their origin streams.")
+        text += (
+            f" {skipped:,} could not be sent and {'stays' if skipped == 1 else 'stay'}. {why}".rstrip()
+            if skipped
+            else ""
+        )
         if last < end:
             return Outcome(text, {"first_seq": last + 1, "last_seq": end, "sent": sent, "skipped": skipped})
         if skipped:

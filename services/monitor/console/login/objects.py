@@ -17,6 +17,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import StoredMessage, get_message
 from services.shared.telemetry.log import Logger
+from services.shared.wire.plurals import counted
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
@@ -105,7 +106,9 @@ class DownloadObject(Request, frozen=True, tag="download_object"):
         digest, left, seq = hashlib.sha256(), info.size or 0, 1
         while left:
             if (chunk := await get_message(api, self.stream, seq=seq, next_by_subj=subject)) is None:
-                raise CommandError(f"{left:,} bytes of {info.name!r} are missing; it may have been replaced")
+                raise CommandError(
+                    f"{counted(left, 'byte')} of {info.name!r} {'is' if left == 1 else 'are'} missing; it may have been replaced"
+                )
             digest.update(chunk.data)
             left, seq = left - len(chunk.data), chunk.seq + 1
             # Clients differ in whether they pad the digest.

@@ -14,6 +14,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.problems.formatting import format_bytes
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.plurals import counted
 
 HISTORY_MAX: Final = 64
 _BUCKET: Final = {"discard": "new", "allow_rollup_hdrs": True, "allow_direct": True}
@@ -43,12 +44,12 @@ def _check_history(stream: str, config: JsonObject) -> None:
 
 
 async def count_messages(api: JetStream, info: StreamInfo, subject: str) -> str:
-    """Return how many messages a stream has on a subject, as text."""
+    """Return how many messages a stream has on a subject, such as `2 messages`."""
     if check_filter(subject) == ">":
-        return f"{info.state.messages:,}"
+        return counted(info.state.messages, "message")
     page = await read_subjects(api, info.name, subject)
     count, unlisted = sum(page.state.subjects.values()), page.total - len(page.state.subjects)
-    return f"at least {count + unlisted:,}" if unlisted else f"{count:,}"
+    return "at least " * bool(unlisted) + counted(count + unlisted, "message")
 
 
 class CreateStream(Change, frozen=True, tag="create_stream"):
@@ -94,18 +95,20 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
         # A stream that discards new messages stays above a lowered limit, until it is told to discard old ones.
         limits = config if config.get("discard") == "old" and new.keys() & {"discard", "max_msgs", "max_bytes"} else {}
         if 0 < (limit := limits.get("max_msgs", 0)) < state.messages:
-            losses.append(f"the oldest {state.messages - limit:,} message(s)")
+            losses.append(f"the oldest {counted(state.messages - limit, 'message')}")
         if 0 < (limit := limits.get("max_bytes", 0)) < state.bytes:
             losses.append(f"the oldest {format_bytes(state.bytes - limit)}")
         if limit := new.get("max_age", 0):
             kept = await find_seq_at(api, self.stream, datetime.now(UTC) - timedelta(microseconds=limit // 1000))
             if count := min(kept - state.first_seq, state.messages) if kept else state.messages:
-                losses.append(f"up to {count:,} message(s) that are too old")
+                losses.append(f"up to {counted(count, 'message that is', 'messages that are')} too old")
         limit, old_limit = new.get("max_msgs_per_subject", 0), info.config.get("max_msgs_per_subject", 0)
         if limit > 0 and not 0 < old_limit <= limit and (count := state.messages - state.num_subjects):
-            losses.append(f"up to {count:,} earlier message(s) of their subjects")
+            losses.append(
+                f"up to {counted(count, 'earlier message of its subject', 'earlier messages of their subjects')}"
+            )
         if state.messages and (count := info.config.get("num_replicas", 1) - max(config.get("num_replicas", 1), 1)) > 0:
-            losses.append(f"{count} of the copies of {state.messages:,} message(s)")
+            losses.append(f"{count} of the copies of {counted(state.messages, 'message')}")
         return Impact(f"The new settings remove {' and '.join(losses)}.", display_name(self.stream)) if losses else None
 
     async def run(self, api: JetStream) -> Outcome:
@@ -129,9 +132,7 @@ class DeleteStream(Change, frozen=True, tag="delete_stream"):
 
     async def assess(self, api: JetStream) -> Impact:
         state = (info := await _read_info(api, self.stream)).state
-        contents = (
-            f"{state.messages:,} message(s) of {format_bytes(state.bytes)} and {state.consumer_count:,} consumer(s)"
-        )
+        contents = f"{counted(state.messages, 'message')} of {format_bytes(state.bytes)} and {counted(state.consumer_count, 'consumer')}"
         return Impact(f"This removes {contents} for good.", display_name(self.stream), {"created": info.created})
 
     async def run(self, api: JetStream) -> Outcome:
@@ -158,17 +159,17 @@ class Purge(Change, frozen=True, tag="purge"):
 
     async def assess(self, api: JetStream) -> Impact:
         info = await api.stream(check_name(self.stream))
-        count, total = await count_messages(api, info, self._filter), f"{info.state.messages:,}"
-        size = "" if self._filter else f", which take {format_bytes(info.state.bytes)}"
+        count = await count_messages(api, info, self._filter)
+        extent = f"of {info.state.messages:,}" if self._filter else f"({format_bytes(info.state.bytes)})"
         fields: dict[str, int | str] = {"before": info.state.last_seq + 1, "created": info.created}
-        return Impact(f"This removes {count} of {total} message(s){size}, for good.", display_name(self.stream), fields)
+        return Impact(f"This removes {count} {extent} for good.", display_name(self.stream), fields)
 
     async def run(self, api: JetStream) -> Outcome:
         check_filter(self._filter)
         await _check_same_stream(api, self.stream, self.created)
         body = {name: value for name, value in (("filter", self._filter), ("seq", self.before)) if value}
         response = await send_once(api, f"STREAM.PURGE.{check_name(self.stream)}", body or None)
-        return Outcome(f"{response.purged:,} message(s) were deleted.")
+        return Outcome(f"{counted(response.purged, 'message was', 'messages were')} deleted.")
 
 
 class MoveLeader(Change, frozen=True, tag="move_leader"):

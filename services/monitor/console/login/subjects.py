@@ -27,6 +27,7 @@ from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import StoredMessage
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.wire import client_protocol as core
+from services.shared.wire.plurals import counted
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 WATCH_MESSAGES_MAX: Final = 50
@@ -52,7 +53,7 @@ class _Outgoing(Change, frozen=True):
         return core.Message(self.subject, "", parse_headers(self.headers), to_bytes(self.payload, self.encoding))
 
     def describe(self) -> str:
-        return f"{self.__struct_config__.tag} {len(self._encode().payload)} bytes on {self.subject!r}"
+        return f"{self.__struct_config__.tag} {counted(len(self._encode().payload), 'byte')} on {self.subject!r}"
 
 
 class _Names(Struct, frozen=True):

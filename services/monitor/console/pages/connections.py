@@ -28,6 +28,7 @@ from services.shared.problems.formatting import format_bytes, format_count, form
 from services.shared.system.reports import Rates
 from services.shared.system.stream_lists import StreamzOptions
 from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
+from services.shared.wire.plurals import counted
 
 SORTED_MAX: Final = 1_000
 """Each server sends all rows up to the end of the page if the list is sorted, so such a list ends here."""
@@ -165,7 +166,7 @@ def _wait_cell(limit: RateLimit | None) -> Value:
 def _format_rates(limit: RateLimit | None) -> str:
     if limit is None:
         return ""
-    messages = f"{limit.max_msgs_per_sec:,} messages" if limit.max_msgs_per_sec else ""
+    messages = counted(limit.max_msgs_per_sec, "message") if limit.max_msgs_per_sec else ""
     size = format_bytes(limit.max_bytes_per_sec) if limit.max_bytes_per_sec else ""
     return f"{' and '.join(filter(None, (messages, size)))} per second"
 
@@ -253,8 +254,8 @@ def traffic_facts(peer: Peer) -> dict[str, Value]:
     return {
         "Address": peer.address,
         "Round trip": peer.rtt,
-        "Received": f"{peer.in_msgs:,} messages, {format_bytes(peer.in_bytes)}",
-        "Sent": f"{peer.out_msgs:,} messages, {format_bytes(peer.out_bytes)}",
+        "Received": f"{counted(peer.in_msgs, 'message')}, {format_bytes(peer.in_bytes)}",
+        "Sent": f"{counted(peer.out_msgs, 'message')}, {format_bytes(peer.out_bytes)}",
         "Subscriptions": f"{peer.subscriptions:,}",
         "Rate limit": _format_rates(peer.rate_limit),
         "Rate limit wait": _wait_cell(peer.rate_limit),

@@ -19,6 +19,7 @@ from services.monitor.console.pages.layout import (
 from services.monitor.console.pages.streams import jetstream_nodes
 from services.monitor.system.client import ServerRef
 from services.shared.system.reports import JetStreamReport
+from services.shared.wire.plurals import counted
 
 
 def leader_tools(server: ServerRef) -> Tools:
@@ -38,15 +39,17 @@ async def drain(context: Context) -> Page:
     leading = sum(each.replica is not None and each.replica.leader == name for each in shared)
     if not verdict.safe:
         state = Cell(
-            f"Do not stop it: {len(verdict.would_lose_quorum):,} group(s) would lose their quorum.", tone="critical"
+            f"Do not stop it: {counted(len(verdict.would_lose_quorum), 'group would lose its', 'groups would lose their')} quorum.",
+            tone="critical",
         )
     elif leading:
         state = Cell(
-            f"Drain it first: it leads {leading:,} group(s), which would each pause for an election.", tone="warning"
+            f"Drain it first: it leads {counted(leading, 'group')}, which would pause for an election.", tone="warning"
         )
     elif verdict.would_pause:
         state = Cell(
-            f"It is drained, but {len(verdict.would_pause):,} stream(s) have no other replica.", tone="warning"
+            f"It is drained, but {counted(len(verdict.would_pause), 'stream has', 'streams have')} no other replica.",
+            tone="warning",
         )
     else:
         state = Cell("It is drained, and safe to stop.", tone="ok")

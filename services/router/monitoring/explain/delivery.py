@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from services.shared.engine.views import PublishOutcome, Receiver
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.plurals import counted
 
 DEPTH_MAX: Final = 8
 """Maximum number of service imports followed."""
@@ -94,7 +95,7 @@ def _outcome(case: Mapping[str, Any]) -> str:
     allowed = [item for item in case["receivers"] if not item.get("denied")]
     plain = [item for item in allowed if "queue" not in item]
     local = sum(item["hop"] == "client" for item in plain)
-    targets = [f"{_count(local, 'subscription')} here"] if local else []
+    targets = [f"{counted(local, 'subscription')} here"] if local else []
     if any(item["hop"] == "server" for item in plain):
         targets.append("the server itself")
     targets += [f"{item.get('server', 'a server')} {HOPS[item['hop']]}" for item in plain if item["hop"] in HOPS]
@@ -102,14 +103,10 @@ def _outcome(case: Mapping[str, Any]) -> str:
     for item in allowed:
         if "queue" in item:
             groups[item["queue"]] += item["weight"]
-    targets += [f"one of {_count(weight, 'member')} of queue group {queue}" for queue, weight in groups.items()]
+    targets += [f"one of {counted(weight, 'member')} of queue group {queue}" for queue, weight in groups.items()]
     targets += [
         f"account {item['account']} as a request on {item['subject']}, which there {_outcome(nested)}"
         for item in case["requests"]
         for nested in item["cases"]
     ]
     return f"goes to {', '.join(targets)}" if targets else "has no subscribers"
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'' if number == 1 else 's'}"

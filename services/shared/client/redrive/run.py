@@ -9,6 +9,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.client.redrive.letters import Letter, Selection, StoredMessage, get_message, parse_letter
 from services.shared.client.redrive.sender import RejectedError, Sender
+from services.shared.wire.plurals import counted
 
 
 class Skipped(NamedTuple):
@@ -71,7 +72,7 @@ class Redrive:
                 await self._delete(letter.message.seq)
             if len(result.sent) == self._selection.limit:
                 break
-        self._report(f"{verb} {len(result.sent)} message(s)")
+        self._report(f"{verb} {counted(len(result.sent), 'message')}")
 
     async def _letters(self) -> AsyncIterator[Letter]:
         selection, end = self._selection, self._stream.state.last_seq
