@@ -10,6 +10,7 @@ import re
 _PATTERNS = (
     r"test_alerts_are_quiet_when_idle_and_fire_in_drills",
     r"test_backups\.py::test_nats_server_backup_is_restored_exactly\[2\.1[12]\]",
+    r"test_cluster_script\.py::",
     r"test_compose\.py::test_mqtt_device_reports_to_the_hub_and_keeps_its_session\[\]",
     r"test_compose\.py::test_operator_mode_serves_an_edge_site_and_accounts_from_nsc\[operator\]",
     r"test_compose\.py::test_roles_rejoin_after_a_restart_of_their_networks_holder",
