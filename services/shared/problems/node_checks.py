@@ -126,5 +126,6 @@ def _check_repairs(report: JetStreamReport) -> Iterator[Problem]:
         title, cause = f"{format_title(incident.stream)} {state}", f"On {node}, {incident.text}."
         yield build_problem(kind, title, cause, incident.time_s, server=node, stream=incident.stream)
     if findings.quarantined:
-        cause = f"The quarantine directory of its store has {counted(findings.quarantined, 'entry', 'entries')} with damaged data."
+        entries = counted(findings.quarantined, "entry", "entries")
+        cause = f"The quarantine directory of its store has {entries} with damaged data."
         yield build_problem("ReplicaQuarantined", f"{node} has files in quarantine", cause, server=node)

@@ -24,7 +24,8 @@ def _describe_key(key: BlockingKey) -> str:
     waiting = (
         f"at least {counted(key.waiting, 'message waits', 'messages wait')}" if key.waiting else "the consumer waits"
     )
-    return f"{quote(key.key)}, where {waiting} for the ack of sequence {key.stream_seq} (delivered {counted(key.deliveries, 'time')})"
+    times = counted(key.deliveries, "time")
+    return f"{quote(key.key)}, where {waiting} for the ack of sequence {key.stream_seq} (delivered {times})"
 
 
 def _format_rate(per_s: float) -> str:
@@ -73,5 +74,6 @@ def _explain_progress(consumer: ConsumerStatus) -> str:
     if consumer.num_pending:
         return f"{subject} is delivering; it has {backlog}."
     if consumer.num_ack_pending:
-        return f"{subject} is waiting for {counted(consumer.num_ack_pending, 'ack')}, {consumer.num_redelivered:,} after a redelivery."
+        acks = counted(consumer.num_ack_pending, "ack")
+        return f"{subject} is waiting for {acks}, {consumer.num_redelivered:,} after a redelivery."
     return f"{subject} has delivered every message that matches its filter."

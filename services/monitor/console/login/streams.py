@@ -132,7 +132,8 @@ class DeleteStream(Change, frozen=True, tag="delete_stream"):
 
     async def assess(self, api: JetStream) -> Impact:
         state = (info := await _read_info(api, self.stream)).state
-        contents = f"{counted(state.messages, 'message')} of {format_bytes(state.bytes)} and {counted(state.consumer_count, 'consumer')}"
+        contents = f"{counted(state.messages, 'message')} of {format_bytes(state.bytes)}"
+        contents += f" and {counted(state.consumer_count, 'consumer')}"
         return Impact(f"This removes {contents} for good.", display_name(self.stream), {"created": info.created})
 
     async def run(self, api: JetStream) -> Outcome:

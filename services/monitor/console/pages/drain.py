@@ -38,10 +38,8 @@ async def drain(context: Context) -> Page:
     verdict, shared = check_safe_to_stop(reports), [each for each in reports[0].groups if len(each.peers) > 1]
     leading = sum(each.replica is not None and each.replica.leader == name for each in shared)
     if not verdict.safe:
-        state = Cell(
-            f"Do not stop it: {counted(len(verdict.would_lose_quorum), 'group would lose its', 'groups would lose their')} quorum.",
-            tone="critical",
-        )
+        groups = counted(len(verdict.would_lose_quorum), "group would lose its", "groups would lose their")
+        state = Cell(f"Do not stop it: {groups} quorum.", tone="critical")
     elif leading:
         state = Cell(
             f"Drain it first: it leads {counted(leading, 'group')}, which would pause for an election.", tone="warning"
