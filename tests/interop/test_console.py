@@ -79,6 +79,28 @@ async def test_keyboard_reaches_a_consumer_and_no_page_is_wider_than_the_window(
         assert page.errors == []
 
 
+async def test_header_is_one_line_at_1280_pixels_and_names_no_internal_user(fleet, tmp_path):
+    user, name = "a-user-with-a-rather-long-name@example.com", "a-server-whose-name-is-as-long-as-a-generated-server-id"
+    fleet.start(
+        name, f'accounts {{ "$SYS" {{ users: [{{user: "{user}", password: "{user}"}}] }} }}\n{LOGIN}', monitoring=True
+    )
+    async with browser(tmp_path / "profile") as page:
+        operator = Operator(page)
+        await operator.open_link(fleet[name], "?page=connections")
+        await page.evaluate("refresh()")
+        await operator.sees("1 to 1 of 1")
+        internal = await page.evaluate("session.user")
+        assert internal.startswith("nats-") and internal not in await operator.text("body")
+        assert await operator.text("#account") == "Log out"
+        await operator.click("Log out")
+        await operator.log_in(user)
+        boxes = await page.evaluate(
+            "[...document.querySelectorAll('header :is(a, button)')].map((it) => it.getBoundingClientRect().toJSON())"
+        )
+        assert max(box["top"] for box in boxes) < min(box["bottom"] for box in boxes)
+        assert max(box["right"] for box in boxes) <= 1280
+
+
 async def start_with_dead_letter(fleet):
     fleet.start("n1", ACCOUNTS + LOGIN + fleet.jetstream("n1"), monitoring=True)
     async with jetstream_client(fleet["n1"], "other") as js:

@@ -127,6 +127,24 @@ async def test_find_a_message(server, js, operator):
     assert (state["messages"], state["consumer_count"]) == (202, 0)
 
 
+async def test_pause_and_resume_a_consumer_and_read_its_settings(server, js, operator):
+    await js.create_stream("S")
+    await js.create_consumer("S", "C", ack_wait=90 * 10**9)
+    await operator.open_link(server, "?page=consumer&account=APP&stream=S&name=C")
+    for offered, is_paused in (("Pause", True), ("Resume", False)):
+        await operator.sees(offered, ".Tools")
+        assert await shown(operator, ".Tools button:not(.apart *)") == [offered, "Change settings"]
+        await operator.act(offered)
+        assert (await js.api("CONSUMER.INFO.S.C")).get("paused", False) == is_paused
+    assert await shown(operator, ".Tools .apart button") == ["Rewind", "Remove the consumer"]
+    settings = await operator.text(".Settings")
+    assert "Wait for an ack\n1 minute 30 seconds" in settings and "90000000000" not in settings
+    await operator.page.evaluate("document.querySelector('.Settings summary').click()")
+    await operator.sees('"ack_wait": 90000000000', ".Settings")
+    await operator.act("Change settings", settings__ack_wait="2m")
+    await operator.sees('"ack_wait": 120000000000', ".Settings")
+
+
 async def test_edit_a_key_and_see_its_history(server, js, operator):
     await js.create_stream("KV_b", subjects=["$KV.b.>"], max_msgs_per_subject=5)
     await js.publish("$KV.b.colour", b"red")

@@ -132,6 +132,7 @@ class StreamLister:
                 delivered_seq=view.delivered.stream_seq,
                 ack_floor_seq=view.ack_floor.stream_seq,
                 config=encode_config(consumers[view.name].config) if options.consumer else None,
+                deliveries=view.delivered.consumer_seq,
             )
             for view in views
         ]
@@ -157,8 +158,8 @@ def _select(stream: Stream, options: StreamzOptions) -> dict[str, Consumer]:
     search = options.search.casefold()
     return {
         name: consumer
-        for name, consumer in stream.consumers.items()
-        if options.consumer in ("", name)
+        for name in ([options.consumer] if options.consumer else stream.consumers)
+        if (consumer := stream.consumers.get(name)) is not None
         and not consumer.config.direct
         and (not options.subject or _reads(consumer, options.subject))
         and (not search or search in f"{name} {consumer.config.description}".casefold())

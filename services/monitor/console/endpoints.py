@@ -30,6 +30,7 @@ from services.monitor.console.pages import (
 from services.monitor.console.pages.accounts import AccountNames
 from services.monitor.console.pages.context import Context, NotFoundError, Parameters
 from services.monitor.console.pages.layout import Facts, Page, Tone
+from services.monitor.console.trends.recorder import Recorder
 from services.monitor.problems.watcher import ProblemWatcher, Result
 from services.monitor.system.client import ServerQueryClient
 from services.monitor.system.history import History
@@ -70,6 +71,7 @@ class PageResponse(msgspec.Struct, frozen=True, kw_only=True):
     silent: list[str]
     why_no_login: str
     pages: Sequence[str]
+    user: str
 
 
 def render_shell() -> HttpResponse:
@@ -105,6 +107,7 @@ class Console:
     ) -> None:
         self._client = client
         self._history = history
+        self._trends = Recorder(client, log)
         self._watcher = watcher
         self._gate = gate
         self._login = LoginEndpoints(gate, log)
@@ -132,7 +135,9 @@ class Console:
             parameters = replace(parameters, page=name, account=account)
             result = Result(result.seen, [each for each in result.problems if each.account == account])
         names = await self._names.read([each.ref for each in result.seen.servers.values()]) if self._names else {}
-        context = Context(parameters, result, self._client, self._history, names, is_tenant=is_tenant)
+        context = Context(
+            parameters, result, self._client, self._history, names, trends=self._trends, is_tenant=is_tenant
+        )
         try:
             if parameters.page not in PAGES:
                 raise NotFoundError(f"The console has no page {parameters.page}.")
@@ -148,5 +153,6 @@ class Console:
                 silent=sorted(context.silent),
                 why_no_login=why_no_login,
                 pages=TENANT_PAGES if is_tenant else list(PAGES),
+                user=connections.name_user(session.identity) if session else "",
             )
         )

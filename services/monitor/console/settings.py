@@ -97,7 +97,7 @@ class Setting(NamedTuple):
     @property
     def hint(self) -> str:
         if self.number is None:
-            return ""
+            return "separated by spaces" if self.is_list else ""
         return f"{self.empty}; for example {self.number.example}" if self.number.example else self.empty
 
     def format(self, config: JsonObject) -> str:
@@ -127,7 +127,7 @@ _MAX_AGE: Final = Setting("max_age", "Maximum age", _DURATION)
 
 SETTINGS: Final[Mapping[Kind, Sequence[Setting]]] = {
     "stream": (
-        Setting("subjects", "Subjects, separated by spaces", is_list=True),
+        Setting("subjects", "Subjects", is_list=True),
         _DESCRIPTION,
         Setting("retention", "Retention", choices=("limits", "interest", "workqueue"), is_fixed=True),
         *_PLACEMENT,
@@ -147,7 +147,7 @@ SETTINGS: Final[Mapping[Kind, Sequence[Setting]]] = {
     "objects": (_DESCRIPTION, *_PLACEMENT, _MAX_AGE, _MAX_BYTES),
     "consumer": (
         _DESCRIPTION,
-        Setting("filter_subjects", "Only these subjects, separated by spaces", is_list=True),
+        Setting("filter_subjects", "Only these subjects", is_list=True),
         Setting("deliver_policy", "Start with", choices=("all", "new", "last", "last_per_subject"), is_fixed=True),
         Setting("ack_policy", "Acknowledgement", choices=("explicit", "all", "none"), is_fixed=True),
         Setting("ack_wait", "Wait for an ack", _DURATION, empty="30s"),

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from array import array
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from services.monitor.system.series import HISTORY_S, Series
 from services.monitor.system.views import Statistics
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
-HISTORY_S: Final = 3600
-SPACING_S: Final = 9
-"""Heartbeats come every ten seconds, and more often after a start or on request. Only the newest may be closer."""
 SERVERS_MAX: Final = 128
 """A server takes 29 KB."""
 _NAME_CHARS_MAX: Final = 256
@@ -49,37 +46,29 @@ class History:
     """Samples by server name, so that they outlast a server's restart. `local_name` is always recorded."""
 
     def __init__(self) -> None:
-        self._samples: dict[str, array[float]] = {}
+        self._samples: dict[str, Series] = {}
 
     def record(self, heartbeat: bytes, now_s: float, *, local_name: str) -> None:
         """Add a `STATSZ` event. Any user of the system account can send one, so a malformed one is ignored."""
         with suppress(InvalidJsonError, OverflowError):
             event = decode_json(heartbeat, _Heartbeat)
-            name, sample = event.server.name[:_NAME_CHARS_MAX], array("d", _to_sample(event.statsz, now_s))
+            name, sample = event.server.name[:_NAME_CHARS_MAX], _to_sample(event.statsz, now_s)
             if name not in self._samples:
-                self._samples = {key: kept for key, kept in self._samples.items() if kept[-_WIDTH] > now_s - HISTORY_S}
+                self._samples = {key: kept for key, kept in self._samples.items() if kept.last[0] > now_s - HISTORY_S}
                 if len(self._samples) >= SERVERS_MAX and name != local_name:
                     return
-            samples = self._samples.setdefault(name, array("d"))
-            while samples and samples[-_WIDTH] >= now_s:  # the clock was set back
-                del samples[-_WIDTH:]
-            if len(samples) >= 2 * _WIDTH and samples[-_WIDTH] - samples[-2 * _WIDTH] < SPACING_S:
-                del samples[-_WIDTH:]
-            samples += sample
-            while samples[0] < now_s - HISTORY_S:
-                del samples[:_WIDTH]
+            self._samples.setdefault(name, Series(_WIDTH)).add(sample)
 
     def samples(self, name: str) -> list[Sample]:
         """Return a server's samples, the oldest first."""
-        values = self._samples.get(name, array("d"))
-        return [Sample(*values[at : at + _WIDTH]) for at in range(0, len(values), _WIDTH)]
+        return [Sample(*row) for row in self._samples[name].rows()] if name in self._samples else []
 
     def last_heard_s(self) -> dict[str, float]:
-        return {name: samples[-_WIDTH] for name, samples in self._samples.items()}
+        return {name: samples.last[0] for name, samples in self._samples.items()}
 
     def growth(self, *, over_at_least_s: float) -> dict[str, float]:
         """Return how many bytes per second the streams of each server have gained on its disk."""
-        ends = {name: (Sample(*each[:_WIDTH]), Sample(*each[-_WIDTH:])) for name, each in self._samples.items()}
+        ends = {name: (Sample(*each.first), Sample(*each.last)) for name, each in self._samples.items()}
         return {
             name: (last.storage - first.storage) / (last.time_s - first.time_s)
             for name, (first, last) in ends.items()

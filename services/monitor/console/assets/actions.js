@@ -56,7 +56,10 @@ const renderTools = (tools, refresh, current) => {
     return runAction(action, tools.account, onDone, report).catch(report);
   };
   const browser = tools.browser && (tools.browser === "watch" ? renderWatch : renderBrowser)(tools, act, report);
-  const buttons = tools.actions.map(({ label }, at) => button(label, () => act(current().actions[at])));
+  const buttons = (wanted) => tools.actions.flatMap(({ label, is_destructive: isDestructive = false }, at) =>
+    (isDestructive === wanted ? [button(label, () => act(current().actions[at]), { class: isDestructive && "destructive" })] : []));
+  const destructive = buttons(true);
+  const apart = destructive.length > 0 && html("div", { class: "controls apart", role: "group", "aria-label": "Destructive actions" }, destructive);
   const note = tools.is_for_any_account ? `In account ${session.account_name}.` : !session.is_system && `This needs ${who}.`;
-  return [html("div", { class: "controls" }, buttons, !tools.account && html("span", { class: "muted" }, note)), outcome, ...(browser?.elements ?? [])];
+  return [html("div", { class: "controls" }, buttons(false), !tools.account && html("span", { class: "muted" }, note), apart), outcome, ...(browser?.elements ?? [])];
 };

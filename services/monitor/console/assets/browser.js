@@ -18,7 +18,14 @@ const formatHex = (base64) => {
   return lines.join("\n");
 };
 
-const renderContent = ({ headers, payload, formatted, is_binary: isBinary }) => [
+// Each name has an element of its own, so that no name can pass for the words around it.
+const renderPublisher = ({ account, user, issuer, site }) => {
+  const part = (words, name) => (name ? [words, html("bdi", {}, name)] : []);
+  return html("p", { class: "publisher muted" }, "Published", part(" by ", user), part(" of ", issuer), part(" at site ", site), part(" in account ", account));
+};
+
+const renderContent = ({ headers, payload, formatted, is_binary: isBinary, publisher }) => [
+  ...(publisher ? [renderPublisher(publisher)] : []),
   ...(headers.length ? [html("pre", { class: "muted" }, headers.join("\n"))] : []),
   html("pre", {}, isBinary ? formatHex(payload) : formatted ?? payload),
 ];
@@ -52,6 +59,7 @@ const SEARCH_FIELDS = {
     { name: "subject", label: "Subject, with * or >" },
     { name: "header", label: "Header contains" },
     { name: "text", label: "Payload contains" },
+    { name: "publisher", label: "Publisher", hint: "user or site" },
     { name: "since", label: "From the time", type: "datetime-local" },
     { name: "until", label: "Before the time", type: "datetime-local" },
     { name: "start", label: "From sequence", type: "number", value: new URLSearchParams(location.search).get("start") ?? "" },
@@ -92,7 +100,7 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
     const remove = { label: "Delete", question: `Delete the key ${key}?`, request: { action: "delete_key", ...request } };
     const history = button("History", attempt(showHistory));
     if (isDeleted || isReadOnly) return [isDeleted && html("span", { class: "warning" }, "deleted"), history];
-    return [button("Edit", attempt(edit)), history, button("Delete", () => act(remove))];
+    return [button("Edit", attempt(edit)), history, button("Delete", () => act(remove), { class: "destructive apart" })];
   };
 
   const renderMessage = (message) => {
@@ -201,7 +209,8 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
     go(start ? { start } : {});
   };
   const form = html("form", { class: "controls search", submit: search },
-    SEARCH_FIELDS[kind].map(renderField), html("button", {}, "Show"), older, newer, hasSequences && tail, stop, redriveAll);
+    SEARCH_FIELDS[kind].map(renderField),
+    html("div", { class: "controls" }, html("button", {}, "Show"), older, newer, hasSequences && tail, stop, redriveAll));
   search();
   return { elements: [form, state, list], reload: () => isTailing() || go(place) };
 };

@@ -29,7 +29,9 @@ const updateCard = (card, section) => {
   const find = (selector) => [...card.body.querySelectorAll(selector)];
   const active = document.activeElement, alike = () => find(FOCUSABLE).filter((each) => identify(each) === identify(active));
   const focused = alike().indexOf(active), { scrollLeft: left, scrollTop: top } = find(".scrollable")[0] ?? {};
+  const wasOpen = find("details[open]").length > 0;
   card.body.replaceChildren(...RENDERERS[section.type](section, refresh, () => card.section).filter(Boolean));
+  for (const details of find("details")) details.open = wasOpen;
   find(".scrollable")[0]?.scrollTo({ left, top });
   if (focused >= 0) (alike()[focused] ?? find(FOCUSABLE)[0])?.focus({ preventScroll: true });
 };
@@ -42,7 +44,7 @@ const setText = (element, text) => {
 const createCard = (section) => {
   const body = html("div"), search = section.paging && renderSearch(section.paging, refresh);
   const head = html("div", { class: "controls head" }, html("h2", {}, section.title), search);
-  return { body, element: html("section", { class: section.type, "aria-label": section.title }, head, body) };
+  return { body, element: html("section", { class: section.type, "data-columns": section.type === "Chart" && section.columns, "aria-label": section.title }, head, body) };
 };
 
 const render = () => {
@@ -58,8 +60,9 @@ const render = () => {
   if ($("trail").textContent !== page.trail.map(({ text }) => text).join("")) $("trail").replaceChildren(...page.trail.map(renderValue));
   $("notice").textContent = silent.length ? `This page lacks the data of ${silent.join(", ")}, which did not answer.` : "";
   $("account").hidden = Boolean(whyNoLogin);
-  const user = session && !["anonymous", "[REDACTED]"].includes(session.user) ? session.user.slice(0, 12) : "";
-  setText($("account"), session ? `Log out ${user}`.trim() : "Log in");
+  setText($("account"), session ? `Log out ${latest.user ?? ""}`.trim() : "Log in");
+  $("account").title = $("account").textContent;
+  $("server").title = server;
   const earlier = cards, seen = new Map();
   cards = new Map();
   for (const section of page.sections) {

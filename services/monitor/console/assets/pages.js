@@ -16,6 +16,11 @@ const renderFacts = ({ items, is_large: isLarge }) => {
   return [html("dl", { class: isLarge && "large" }, shown.map(item))];
 };
 
+const renderCode = ({ title, text }) => [html("pre", { class: "scrollable", tabindex: 0, role: "region", "aria-label": title }, text)];
+
+const renderSettings = ({ items, json }) =>
+  [...renderFacts({ items }), html("details", {}, html("summary", {}, "JSON"), renderCode({ title: "JSON", text: json }))];
+
 const renderPager = ({ offset, total, reachable, size }) => {
   const end = Math.min(offset + size, total), number = (value) => value.toLocaleString("en");
   const step = (label, to, isPossible) => isPossible && html("a", { href: withParameters({ offset: to }) }, label);
@@ -68,13 +73,13 @@ const renderProblems = ({ items, note }) => {
 // Shows the values of the step under the pointer. The first and the last line of the time axis give the scale.
 const followPointer = (drawn, values, stepS) => {
   const tip = html("div", { class: "tip", role: "status", hidden: true }), rule = svg("path", { class: "rule" });
-  const ticks = [...drawn.querySelectorAll(".axis.x .guides path")];
+  const ticks = [...drawn.querySelectorAll(".axis.x path")];
   ticks.at(-1).parentNode.append(rule);
   const pointermove = ({ clientX }) => {
     const [start, end] = [ticks[0], ticks.at(-1)].map((tick) => tick.getBoundingClientRect().left);
     const last = values.length - 1, step = Math.min(Math.max(Math.round((end - clientX) / (end - start) * last), 0), last);
     const [first, now] = [ticks[0], ticks.at(-1)].map((tick) => tick.getBBox());
-    rule.setAttribute("d", `M${now.x - (now.x - first.x) * step / last} 0v${now.height}`);
+    rule.setAttribute("d", `M${now.x - (now.x - first.x) * step / last} ${now.y}v${now.height}`);
     tip.textContent = `${new Date(Date.now() - step * stepS * 1000).toLocaleTimeString()}: ${values[step] || "no data"}`;
     tip.hidden = false;
   };
@@ -152,7 +157,8 @@ const RENDERERS = {
   Problems: renderProblems,
   Chart: renderChart,
   Topology: renderTopology,
-  Code: ({ title, text }) => [html("pre", { class: "scrollable", tabindex: 0, role: "region", "aria-label": title }, text)],
+  Code: renderCode,
+  Settings: renderSettings,
   Text: renderText,
   Lookup: renderLookup,
   Tools: renderTools,

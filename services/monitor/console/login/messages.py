@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from services.monitor.console.login.payloads import Message, describe
 from services.monitor.console.login.requests import Count, Request, check_filter, check_name
+from services.monitor.console.publishers import find_publisher
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import StoredMessage, get_message
@@ -117,7 +118,8 @@ class _Search:
 class ReadMessages(Request, frozen=True, tag="read_messages"):
     """Reads the page that ends `before` a sequence, or begins at `start` or at the time `since`, or else the last page.
 
-    `header` is a part of a header line, and `text` a part of the payload. The case of ASCII letters is ignored.
+    `header` is a part of a header line, `text` a part of the payload, and `publisher` a part of the publisher's
+    user or site. The case of ASCII letters is ignored.
     """
 
     stream: str
@@ -128,6 +130,7 @@ class ReadMessages(Request, frozen=True, tag="read_messages"):
     until: datetime | None = None
     header: str = ""
     text: str = ""
+    publisher: str = ""
 
     async def run(self, api: JetStream) -> Messages:
         search = _Search(api, check_name(self.stream), check_filter(self.subject), self._is_wanted)
@@ -157,6 +160,8 @@ class ReadMessages(Request, frozen=True, tag="read_messages"):
 
     def _is_wanted(self, stored: StoredMessage) -> bool:
         if self.text and self.text.encode().lower() not in stored.data.lower():
+            return False
+        if self.publisher and not ((publisher := find_publisher(stored)) and publisher.matches(self.publisher)):
             return False
         # Clients differ in whether a space follows the colon.
         header = self.header.encode().lower().replace(b": ", b":")

@@ -13,6 +13,7 @@ from services.monitor.console.login.keys import bucket_prefix, list_latest
 from services.monitor.console.login.messages import Messages, require_message
 from services.monitor.console.login.payloads import Message, printable
 from services.monitor.console.login.requests import Count, Request, check_name
+from services.monitor.console.publishers import find_publisher
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import StoredMessage, get_message
@@ -77,6 +78,7 @@ class ReadObjects(Request, frozen=True, tag="read_objects"):
             size=info.size or 0,
             payload=printable(info.link or info.description or ""),
             key=printable(info.name),
+            publisher=find_publisher(stored),
         )
 
 
@@ -106,9 +108,7 @@ class DownloadObject(Request, frozen=True, tag="download_object"):
         digest, left, seq = hashlib.sha256(), info.size or 0, 1
         while left:
             if (chunk := await get_message(api, self.stream, seq=seq, next_by_subj=subject)) is None:
-                raise CommandError(
-                    f"{counted(left, 'byte')} of {info.name!r} {'is' if left == 1 else 'are'} missing; it may have been replaced"
-                )
+                raise CommandError(f"{info.name!r} lacks {counted(left, 'byte')}; it may have been replaced")
             digest.update(chunk.data)
             left, seq = left - len(chunk.data), chunk.seq + 1
             # Clients differ in whether they pad the digest.

@@ -11,6 +11,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Struct
 
+from services.monitor.console.publishers import PUBLISHER_HEADER, Publisher, find_publisher
 from services.shared.client.errors import CommandError
 from services.shared.client.redrive.letters import StoredMessage, parse_letter
 
@@ -26,7 +27,7 @@ _HEX_BYTES_PER_LINE: Final = 16
 class Message(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A message. Its `payload` is text, or base64 if it `is_binary`. `dead_letter` says where it came from.
 
-    `formatted` is set if the payload is JSON.
+    `formatted` is set if the payload is JSON. `headers` lacks the one that names the `publisher`.
     """
 
     seq: int
@@ -42,6 +43,7 @@ class Message(Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: str = ""
     is_deleted: bool = False
     reply: str = ""
+    publisher: Publisher | None = None
 
 
 class EditableText(NamedTuple):
@@ -51,12 +53,14 @@ class EditableText(NamedTuple):
 
 def describe(stored: StoredMessage, *, bytes_max: int = PREVIEW_BYTES, key: str = "") -> Message:
     text, letter = _as_text(stored.data), parse_letter(stored)
+    publisher = find_publisher(stored)
+    headers = [each for each in stored.headers if publisher is None or each.name != PUBLISHER_HEADER]
     is_cut = (len(stored.data) if text is None else len(text)) > bytes_max
     return Message(
         seq=stored.seq,
         time=stored.time.isoformat(),
         subject=printable(stored.subject),
-        headers=[printable(header.line[:bytes_max]) for header in stored.headers[:bytes_max]],
+        headers=[printable(header.line[:bytes_max]) for header in headers[:bytes_max]],
         size=len(stored.data),
         payload=b64encode(stored.data[:bytes_max]).decode() if text is None else text[:bytes_max],
         formatted="" if is_cut or text is None else _format_json(text),
@@ -64,6 +68,7 @@ def describe(stored: StoredMessage, *, bytes_max: int = PREVIEW_BYTES, key: str 
         is_cut=is_cut,
         dead_letter=printable(f"{letter.origin} > {letter.consumer}, {letter.reason}") if letter else "",
         key=key,
+        publisher=publisher,
     )
 
 

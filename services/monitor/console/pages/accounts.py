@@ -27,7 +27,7 @@ _COUNTS: Final = (
     Column("Messages received", "received", True),
     Column("Messages sent", "sent", True),
     Column("Slow consumers", "slow", True),
-    Column("Rate limit wait (s)", "rate_wait", True),
+    Column("Seconds rate-limited", "rate_wait", True),
 )
 
 
@@ -95,7 +95,7 @@ async def account(context: Context) -> Page:
     if not name or not (found := await _sum_accounts(context, name)):
         raise NotFoundError(f"No running server has loaded an account {name}.")
     links = {"Connections": link("connections", account=name), "Leafnodes": link("leafnodes", account=name)}
-    links["Rate limit wait (s)"] = link("connections", account=name, sort="rate_wait")
+    links["Seconds rate-limited"] = link("connections", account=name, sort="rate_wait")
     facts: dict[str, Value] = {
         column.title: Cell(f"{count:,}", links.get(column.title, ""))
         for column, count in zip(_COUNTS, found[0].counts, strict=True)

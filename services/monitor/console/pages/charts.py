@@ -6,26 +6,26 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
-from xml.etree.ElementTree import fromstring, tostring
-
-import pygal
 
 from services.monitor.console.pages.context import Context
+from services.monitor.console.pages.drawing import draw_lines
 from services.monitor.console.pages.layout import Chart
-from services.monitor.system.history import HISTORY_S, Sample
+from services.monitor.console.trends.followed import Figures
+from services.monitor.console.trends.recorder import COMPARED_CONSUMERS_MAX
+from services.monitor.system.history import Sample
+from services.monitor.system.series import HISTORY_S
 from services.shared.problems.formatting import format_bytes, format_count
 
 STEP_S: Final = 20
 """Two heartbeats long, so that each running server has a sample in each step."""
-HEIGHT: Final = 190
 CARD_PADDING: Final = 34
-TWO_COLUMNS_WIDTH: Final = 900
+COLUMNS_WIDTH: Final = 900
 _SPANS_MINUTES: Final = (4, 12, 20, 40, 60)
 _TICKS: Final = 4
 
 
 class Line(NamedTuple):
-    """A field of `Sample`. A counter is shown as a rate per second."""
+    """A field of `Sample` or `Figures`. A counter is shown as a rate per second."""
 
     field: str
     label: str
@@ -36,6 +36,7 @@ class Metric(NamedTuple):
     title: str
     lines: Sequence[Line]
     format: Callable[[float], str] = format_count
+    empty: str = "No measurement has arrived yet."
 
 
 MESSAGES: Final = Metric(
@@ -50,14 +51,47 @@ CPU: Final = Metric("CPU of the router", [Line("cpu", "percent of a core")])
 MEMORY: Final = Metric("Memory of the router", [Line("memory", "resident")], format_bytes)
 
 
-def card_width(context: Context) -> int:
-    """Return the width of a section that takes one column."""
+_STORED: Final = Line("in_msgs", "stored", True)
+_NO_RATE: Final = "Recording has just begun. The first rate appears in a few seconds."
+_NO_STATUS: Final = "The site has not reported it."
+STREAM: Final = (
+    Metric("Messages per second", [_STORED], empty=_NO_RATE),
+    Metric("Size", [Line("size", "one replica")], format_bytes),
+    Metric(
+        "Largest backlog of a consumer",
+        [Line("backlog", "undelivered")],
+        empty=f"It is measured for streams with up to {COMPARED_CONSUMERS_MAX:,} consumers.",
+    ),
+)
+CONSUMER: Final = (
+    Metric(
+        "Messages per second",
+        [Line("out_msgs", "delivered", True), _STORED._replace(label="stored in the stream")],
+        empty=_NO_RATE,
+    ),
+    Metric("Size of the stream", [Line("size", "one replica")], format_bytes),
+    Metric("Backlog", [Line("backlog", "undelivered"), Line("unacknowledged", "unacknowledged")]),
+)
+LEAFNODE: Final = Metric(
+    "Messages per second",
+    [Line("in_msgs", "from it", True), Line("out_msgs", "to it", True)],
+    empty="A rate appears once it has been connected for a few seconds.",
+)
+SITE: Final = (
+    LEAFNODE,
+    Metric("Disk in use", [Line("size", "at the site")], format_bytes, _NO_STATUS),
+    Metric("Backlog", [Line("backlog", "unsent messages")], empty=_NO_STATUS),
+)
+
+
+def card_width(context: Context, columns: int = 2) -> int:
+    """Return the width of a section that takes one of the `columns`."""
     width = min(max(context.parameters.width, 300), 2400)
-    return (width // 2 if width >= TWO_COLUMNS_WIDTH else width) - CARD_PADDING
+    return (width // columns if width >= COLUMNS_WIDTH else width) - CARD_PADDING
 
 
-def sum_steps(servers: Iterable[Sequence[Sample]], line: Line, now_s: float) -> dict[int, float]:
-    """Return the sum over the servers in each step that has data. Step 0 ends now."""
+def sum_steps(servers: Iterable[Sequence[Sample | Figures]], line: Line, now_s: float) -> dict[int, float]:
+    """Return the sum over the servers in each step that has data: of mean rates, or of last values. Step 0 ends now."""
     sums: dict[int, float] = {}
     for samples in servers:
         values: dict[int, list[float]] = {}
@@ -65,10 +99,11 @@ def sum_steps(servers: Iterable[Sequence[Sample]], line: Line, now_s: float) -> 
             value = getattr(after, line.field)
             if line.is_counter:
                 earlier = getattr(before, line.field)
-                value = (value - earlier if value >= earlier else value) / (after.time_s - before.time_s)
-            values.setdefault(int(max(now_s - after.time_s, 0) // STEP_S), []).append(value)
+                value = (value if value < earlier else value - earlier) / (after.time_s - before.time_s)
+            if not math.isnan(value):
+                values.setdefault(int(max(now_s - after.time_s, 0) // STEP_S), []).append(value)
         for step, found in values.items():
-            sums[step] = sums.get(step, 0) + sum(found) / len(found)
+            sums[step] = sums.get(step, 0) + (sum(found) / len(found) if line.is_counter else found[-1])
     return {step: value for step, value in sums.items() if step * STEP_S < HISTORY_S}
 
 
@@ -76,7 +111,16 @@ def build_charts(context: Context, names: Iterable[str], *metrics: Metric) -> li
     """Draw the sums over these servers."""
     servers, now_s = [context.history.samples(name) for name in names], context.seen.now_s
     return [
-        _draw(metric, [sum_steps(servers, line, now_s) for line in metric.lines], card_width(context))
+        _draw(context, metric, [sum_steps(servers, line, now_s) for line in metric.lines], columns=2)
+        for metric in metrics
+    ]
+
+
+def build_trends(context: Context, samples: Sequence[Figures], *metrics: Metric) -> list[Chart]:
+    """Draw the figures of a stream, a consumer or a site, side by side."""
+    now_s = max([context.seen.now_s, *(each.time_s for each in samples[-1:])])
+    return [
+        _draw(context, metric, [sum_steps([samples], line, now_s) for line in metric.lines], columns=len(metrics))
         for metric in metrics
     ]
 
@@ -88,45 +132,36 @@ def _round_up(value: float, base: int) -> float:
     return float(_TICKS * unit * next((step for step in steps if _TICKS * unit * step >= value), base))
 
 
-def _draw(metric: Metric, lines: Sequence[dict[int, float]], width: int) -> Chart:
+def _draw(context: Context, metric: Metric, lines: Sequence[dict[int, float]], *, columns: int) -> Chart:
     oldest = max((step for sums in lines for step in sums), default=0)
     minutes = next(span for span in _SPANS_MINUTES if span * 60 >= oldest * STEP_S)
     peak = max((value for sums in lines for value in sums.values()), default=0)
     if not any(lines):
-        return Chart(metric.title, "", ["No heartbeat has arrived yet."])
+        return Chart(metric.title, "", [metric.empty], columns=columns)
     top = _round_up(peak, 1024 if metric.format is format_bytes else 1000)
-    layout = {"margin": 6, "margin_left": 14, "margin_right": 12, "show_legend": False, "show_dots": False}
-    chart = pygal.XY(width=width, height=HEIGHT, xrange=(-minutes, 0), range=(0, top), css=(), js=(), **layout)
-    shares = [tick / _TICKS for tick in range(_TICKS + 1)]
-    chart.x_labels = [
-        {"value": -minutes * at, "label": f"{minutes * at:g} min" if at else "now"} for at in shares[::-1]
-    ]
-    chart.y_labels = [{"value": top * share, "label": metric.format(top * share)} for share in shares]
-    for sums in lines:
-        # A line needs two points, so a single step is drawn over its length.
-        points = [(-step * STEP_S / 60, sums.get(step)) for step in range(oldest + 1)]
-        chart.add("", points + [(-STEP_S / 60, sums.get(0, 0))] * (oldest == 0), allow_interruptions=True)
+    shares, steps = [tick / _TICKS for tick in range(_TICKS + 1)], minutes * 60 // STEP_S
+    svg = draw_lines(
+        [{step: value / top for step, value in sums.items()} for sums in lines],
+        steps=steps,
+        x_labels=[f"{minutes * at:g} min" if at else "now" for at in shares[::-1]],
+        y_labels=[metric.format(top * share) for share in shares],
+        width=card_width(context, columns),
+    )
     values = [
         ", ".join(
             f"{line.label}: {metric.format(sums[step])}"
             for line, sums in zip(metric.lines, lines, strict=True)
             if step in sums
         )
-        for step in range(minutes * 60 // STEP_S + 1)
+        for step in range(steps + 1)
     ]
-    legend = [
-        f"{line.label}: {metric.format(sums[min(sums)])} now, {metric.format(max(sums.values()))} at most"
-        for line, sums in zip(metric.lines, lines, strict=True)
-        if sums
-    ]
-    return Chart(metric.title, _keep_only_shapes(chart.render()), legend, values, STEP_S)
+    legend = [_summarize(metric, line, sums) for line, sums in zip(metric.lines, lines, strict=True)]
+    return Chart(metric.title, svg, legend, values, STEP_S, columns)
 
 
-def _keep_only_shapes(svg: bytes) -> str:
-    """Remove the library's script, styles and tooltips. The page has its own, and its policy allows no others."""
-    root = fromstring(svg)
-    for parent in list(root.iter()):
-        parent.tag = parent.tag.rpartition("}")[2]
-        parent[:] = [each for each in parent if not each.tag.endswith(("defs", "title")) and "style" not in each.attrib]
-    root.set("xmlns", "http://www.w3.org/2000/svg")
-    return tostring(root, encoding="unicode")
+def _summarize(metric: Metric, line: Line, sums: dict[int, float]) -> str:
+    if not sums:
+        return f"{line.label}: unknown"
+    # The step that ends now may have no sample yet.
+    latest = f"{metric.format(sums[min(sums)])} now" if min(sums) <= 1 else "unknown now"
+    return f"{line.label}: {latest}, {metric.format(max(sums.values()))} at most"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -24,6 +25,7 @@ from services.monitor.console.pages.layout import (
 from services.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
 from services.monitor.system.client import ServerRef
 from services.monitor.system.views import Connection, Connz, Peer, RateLimit
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.problems.formatting import format_bytes, format_count, format_duration
 from services.shared.system.reports import Rates
 from services.shared.system.stream_lists import StreamzOptions
@@ -35,6 +37,8 @@ SORTED_MAX: Final = 1_000
 CLOSED_MAX: Final = 500
 SUBJECTS_MAX: Final = 200
 _CLOSED: Final = 1
+_INTERNAL_USER: Final = re.compile(r"nats-[A-Z2-7]{8}")
+"""A server that has only a system account generates this user for the clients without credentials."""
 _ORDERS: Final = {
     "subs": "subscriptions",
     "pending": "pending_bytes",
@@ -77,6 +81,18 @@ class Client(NamedTuple):
             f"{each.name or each.mqtt_client} #{each.cid}".strip(),
             link("connection", server=self.server.name, cid=each.cid),
         )
+
+
+def name_user(connection: Connection) -> str:
+    """Return the user's name, or an empty string if the name means nothing to a reader."""
+    name = connection.authorized_user
+    is_internal = connection.account == GLOBAL_ACCOUNT and _INTERNAL_USER.fullmatch(name)
+    return "" if is_internal or name == "[REDACTED]" else name
+
+
+def round_trip(peer: Peer) -> str:
+    """Servers report it to the nanosecond."""
+    return re.sub(r"(\.\d)\d+", r"\1", peer.rtt)
 
 
 def _flatten(pages: Mapping[ServerRef, Connz]) -> list[Client]:
@@ -143,7 +159,7 @@ def _row(context: Context, client: Client) -> list[Value]:
         format_count(each.in_msgs),
         format_count(each.out_msgs),
     )
-    owner = server_cell(client.server.name), context.account_cell(each.account), each.authorized_user
+    owner = server_cell(client.server.name), context.account_cell(each.account), name_user(each)
     return [client.cell, *owner, each.address, *counts, _wait_cell(each.rate_limit), time_cell(each.start)]
 
 
@@ -253,7 +269,7 @@ async def session(context: Context) -> Page:
 def traffic_facts(peer: Peer) -> dict[str, Value]:
     return {
         "Address": peer.address,
-        "Round trip": peer.rtt,
+        "Round trip": round_trip(peer),
         "Received": f"{counted(peer.in_msgs, 'message')}, {format_bytes(peer.in_bytes)}",
         "Sent": f"{counted(peer.out_msgs, 'message')}, {format_bytes(peer.out_bytes)}",
         "Subscriptions": f"{peer.subscriptions:,}",
@@ -270,7 +286,9 @@ def subject_list(peer: Peer) -> list[Section]:
 
 def close_action(server: ServerRef, cid: int, label: str) -> Action:
     request: dict[str, str | int] = {"action": "close", "server": server.name, "server_id": server.id, "cid": cid}
-    return Action(label, f"Close connection {cid} on {server.name}? Its client may connect again.", request)
+    return Action(
+        label, f"Close connection {cid} on {server.name}? Its client may connect again.", request, is_destructive=True
+    )
 
 
 def _describe(context: Context, client: Client) -> list[Section]:
@@ -279,7 +297,7 @@ def _describe(context: Context, client: Client) -> list[Section]:
         "State": Cell(f"closed: {each.reason}", tone="warning") if each.stop else Cell("connected", tone="ok"),
         "Server": server_cell(client.server.name),
         "Account": context.account_cell(each.account),
-        "User": each.authorized_user,
+        "User": name_user(each),
         "Client": " ".join(filter(None, (each.type, each.lang, each.version))),
         "TLS": each.tls_version or "none",
         **traffic_facts(each),

@@ -10,6 +10,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from services.monitor.console.pages.layout import PAGE_ROWS, Cell, LinkedProblem, Paging, Problems, Section, link
+from services.monitor.console.trends.recorder import Recorder
 from services.monitor.problems.watcher import Result
 from services.monitor.system.client import ServerQueryClient, ServerRef
 from services.monitor.system.history import History
@@ -53,6 +54,7 @@ class Context:
         history: History,
         account_names: Mapping[str, str],
         *,
+        trends: Recorder,
         is_tenant: bool = False,
     ) -> None:
         self.is_tenant = is_tenant
@@ -63,6 +65,7 @@ class Context:
         self.seen = result.seen
         self.servers = servers
         self.history = history
+        self.trends = trends
         self.silent: set[str] = set()
 
     async def ask(

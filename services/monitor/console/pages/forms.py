@@ -6,10 +6,11 @@ from typing import Final
 
 from services.monitor.console.pages.layout import Action, Field, Tools
 from services.monitor.console.settings import SETTINGS, Kind, display_name, kind_of
-from services.shared.system.stream_lists import StreamDetail, StreamRow
+from services.shared.system.stream_lists import ConsumerRow, StreamDetail, StreamRow
 from services.shared.wire.go_json.fields import JsonObject
 
 _ENCODING: Final = Field("encoding", "The text above is", choices=("text", "hex"))
+_DESTRUCTIVE: Final = ("purge", "delete_stream", "rewind", "delete_consumer")
 _NOUNS: Final = {"stream": "stream", "keys": "key-value bucket", "objects": "object store"}
 
 
@@ -52,7 +53,9 @@ def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Too
     is_read_only = bool(config.get("sealed") or config.get("mirror"))
 
     def add(label: str, question: str, action: str, *fields: Field, **more: int) -> None:
-        actions.append(Action(label, question, {"action": action, "stream": name, **more}, fields))
+        actions.append(
+            Action(label, question, {"action": action, "stream": name, **more}, fields, action in _DESTRUCTIVE)
+        )
 
     if kind == "keys" and not is_read_only:
         ttl = Field("ttl", "Time to live", hint="that of the bucket")
@@ -87,17 +90,20 @@ def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Too
     )
 
 
-def consumer_actions(stream: str, name: str, config: object) -> list[Action]:
+def consumer_actions(stream: str, row: ConsumerRow) -> list[Action]:
+    name = row.status.name
+
     def build(label: str, question: str, action: str, *fields: Field, **more: int) -> Action:
-        return Action(label, question, {"action": action, "stream": stream, "consumer": name, **more}, fields)
+        request: dict[str, str | int] = {"action": action, "stream": stream, "consumer": name, **more}
+        return Action(label, question, request, fields, action in _DESTRUCTIVE)
 
     position = Field("seq", "To the sequence", type="number"), Field("since", "Or to the time", type="datetime-local")
+    pause = build("Pause", f"Stop the deliveries of {name}?", "pause", Field("minutes", "Minutes", "60"))
+    resume = build("Resume", f"Resume the deliveries of {name}?", "pause", minutes=0)
+    settings = _setting_fields("consumer", row.config)
     return [
-        build("Pause", f"Stop the deliveries of {name}?", "pause", Field("minutes", "Minutes", "60")),
-        build("Resume", f"Resume the deliveries of {name}?", "pause", minutes=0),
+        resume if row.is_paused else pause,
+        build("Change settings", f"Change the settings of {name}", "update_consumer", *settings),
         build("Rewind", f"Where should {name} go on?", "rewind", *position),
-        build(
-            "Change settings", f"Change the settings of {name}", "update_consumer", *_setting_fields("consumer", config)
-        ),
         build("Remove the consumer", f"Remove {name}?", "delete_consumer"),
     ]

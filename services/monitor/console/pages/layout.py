@@ -47,6 +47,13 @@ class Facts(Section, frozen=True):
     is_large: bool = False
 
 
+class Settings(Section, frozen=True):
+    """Labelled values, and the `json` behind them, which a click reveals."""
+
+    items: dict[str, Value]
+    json: str
+
+
 class Column(Struct, frozen=True, omit_defaults=True):
     """`sort` is the value of that parameter which orders the list by this column."""
 
@@ -95,6 +102,8 @@ class Chart(Section, frozen=True):
     legend: list[str]
     values: Sequence[str] = ()
     step_s: int = 0
+    columns: int = 2
+    """This many such charts share a row of a wide window."""
 
 
 class Node(Struct, frozen=True):
@@ -153,6 +162,8 @@ class Action(Struct, frozen=True, omit_defaults=True):
     question: str
     request: dict[str, str | int]
     fields: Sequence[Field] = ()
+    is_destructive: bool = False
+    """Its button stands apart from the others."""
 
 
 class Tools(Section, frozen=True):

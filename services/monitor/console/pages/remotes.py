@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from services.monitor.console.pages.connections import close_action, subject_list, traffic_facts
+from services.monitor.console.pages import charts
+from services.monitor.console.pages.connections import close_action, round_trip, subject_list, traffic_facts
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
-from services.monitor.console.pages.layout import Cell, Column, Facts, Page, Section, Table, Tools, Value, link
+from services.monitor.console.pages.layout import Cell, Chart, Column, Facts, Page, Section, Table, Tools, Value, link
 from services.monitor.console.pages.sites import describe_site
+from services.monitor.console.trends.followed import Target
 from services.monitor.system.views import Connection, Gatewayz, Leafz, Peer
 from services.shared.problems.formatting import format_count
 
@@ -28,7 +30,13 @@ class _GatewayConnection(NamedTuple):
 
 
 def _traffic(peer: Peer) -> list[Value]:
-    return [peer.address, peer.rtt, f"{peer.subscriptions:,}", format_count(peer.in_msgs), format_count(peer.out_msgs)]
+    return [
+        peer.address,
+        round_trip(peer),
+        f"{peer.subscriptions:,}",
+        format_count(peer.in_msgs),
+        format_count(peer.out_msgs),
+    ]
 
 
 def _order(context: Context) -> str:
@@ -67,7 +75,7 @@ async def leafnode(context: Context) -> Page:
     name, account = context.parameters.name, context.parameters.account
     sections = context.problems(lambda problem: (problem.leafnode, problem.account) == (name, account))
     site = describe_site(context, name=name, account=account)
-    sections += site
+    connections, hub = list[Section](), ""
     for server, page in (await context.ask("LEAFZ", {"account": account, "subscriptions": True}, Leafz)).items():
         for leaf in (leaf for leaf in page.leafs or () if name in (leaf.name, leaf.ip)):
             facts: dict[str, Value] = {
@@ -79,7 +87,14 @@ async def leafnode(context: Context) -> Page:
                 "Its own page": server_cell(name) if name in context.seen.servers else "",
             }
             tools = Tools("Actions", "", [close_action(server, leaf.id, "Close the connection")])
-            sections += [Facts(f"Connection to {server.name}", facts), tools, *subject_list(leaf)]
+            connections += [Facts(f"Connection to {server.name}", facts), tools, *subject_list(leaf)]
+            hub = server.name
+    trends = list[Chart]()
+    if account and (site or connections):
+        servers = [each.ref for each in context.seen.servers.values()]
+        samples = await context.trends.follow(Target("site", account, name=name), servers, server=hub)
+        trends = charts.build_trends(context, samples, *(charts.SITE if site else [charts.LEAFNODE]))
+    sections += [*site[:1], *trends, *site[1:], *connections]
     if not sections:
         raise NotFoundError(f"No leafnode named {name} is connected in account {account}.")
     parent = Cell("Sites", link("sites")) if site else Cell("Leafnodes", link("leafnodes"))

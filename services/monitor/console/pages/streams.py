@@ -8,12 +8,13 @@ from typing import Final, NamedTuple, get_args
 import msgspec
 
 from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from services.monitor.console.pages import charts
+from services.monitor.console.pages.configuration import describe_settings
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
 from services.monitor.console.pages.forms import consumer_actions, create_action, stream_tools
 from services.monitor.console.pages.layout import (
     PAGE_ROWS,
     Cell,
-    Code,
     Column,
     Facts,
     Page,
@@ -23,9 +24,9 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.console.settings import Kind
+from services.monitor.console.settings import Kind, kind_of
+from services.monitor.console.trends.followed import Target
 from services.monitor.system.client import ServerRef
-from services.monitor.system.raw_json import indent_json
 from services.shared.problems.formatting import format_bytes, format_count
 from services.shared.problems.stall import explain_stall
 from services.shared.system.reports import JetStreamReport
@@ -175,18 +176,22 @@ async def stream(context: Context) -> Page:
         facts |= {"Sequences": f"{detail.first_seq:,} to {detail.last_seq:,}" if row.messages else ""}
     facts |= {"Last message": time_cell(detail.last_time), "Created": time_cell(detail.created)}
     facts |= {"Subjects": " ".join(detail.subjects)}
+    samples = await context.trends.follow(
+        Target("stream", account, name), jetstream_nodes(context), server=row.leader, created=detail.created
+    )
     consumers = [consumer_row(account, name, each) for each in detail.consumers]
     paging = context.paging(detail.consumers_found, "name or description", sort=order)
     groups = await _quorums(context, row)
     sections = [
         *context.problems(lambda problem: (problem.account, problem.stream) == (account, name)),
         Facts("State", facts),
+        *charts.build_trends(context, samples, *charts.STREAM),
         *(catch_up_table(group) for group in groups if group.catching_up),
         *_origin_tables(account, detail),
         stream_tools(row, detail, context.account_name(account)),
         Table("Consumers", CONSUMER_COLUMNS, consumers, "No consumers were found.", paging),
         *(replica_table("Replicas", group) for group in groups),
-        _configuration(detail.config),
+        describe_settings(kind_of(name), detail.config),
     ]
     title = f"Bucket {name.partition('_')[2]}" if is_bucket else f"Stream {name}"
     trail = Cell("Buckets", link("buckets")) if is_bucket else Cell("Streams", link("streams"))
@@ -202,6 +207,13 @@ async def consumer(context: Context) -> Page:
     if not name or found is None or not found.detail.consumers:
         raise NotFoundError(f"Stream {stream} of account {account} has no consumer {name}.")
     row = found.detail.consumers[0]
+    samples = await context.trends.follow(
+        Target("consumer", account, stream, name),
+        jetstream_nodes(context),
+        server=found.row.leader,
+        created=row.created,
+    )
+    pause_until = row.config.get("pause_until", "") if isinstance(row.config, dict) else ""
     facts: dict[str, Value] = {
         "Undelivered": f"{row.status.num_pending:,}",
         "Unacknowledged": f"{row.status.num_ack_pending:,}",
@@ -211,6 +223,7 @@ async def consumer(context: Context) -> Page:
         "Delivered up to sequence": f"{row.delivered_seq:,} of {found.detail.last_seq:,}",
         "Ack floor": f"{row.ack_floor_seq:,}",
         "Paused": "yes" if row.is_paused else "no",
+        "Resumes": time_cell(pause_until) if row.is_paused else "",
         "Leader": _leader(found.row),
         "Created": time_cell(row.created),
     }
@@ -220,10 +233,9 @@ async def consumer(context: Context) -> Page:
         ),
         Facts("Progress", {"In short": explain_stall(row.status), **_backlog_links(account, stream, row)}),
         Facts("State", facts),
-        Tools(
-            "Actions", account, consumer_actions(stream, name, row.config), account_name=context.account_name(account)
-        ),
-        _configuration(row.config),
+        *charts.build_trends(context, samples, *charts.CONSUMER),
+        Tools("Actions", account, consumer_actions(stream, row), account_name=context.account_name(account)),
+        describe_settings("consumer", row.config),
     ]
     trail = [
         Cell("Streams", link("streams")),
@@ -302,10 +314,6 @@ async def _quorums(context: Context, row: StreamRow) -> Sequence[GroupQuorum]:
 
 def _leader(row: StreamRow) -> Cell:
     return server_cell(row.leader) if row.leader else Cell("none", tone="critical")
-
-
-def _configuration(config: object) -> Code:
-    return Code("Configuration", indent_json(msgspec.json.encode(config)).decode())
 
 
 def _origin_tables(account: str, detail: StreamDetail) -> list[Section]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from services.monitor.console.pages.connections import Client, list_clients
+from services.monitor.console.pages.connections import Client, list_clients, name_user
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell
 from services.monitor.console.pages.forms import subject_actions
 from services.monitor.console.pages.layout import (
@@ -75,7 +75,7 @@ async def subject(context: Context) -> Page:
 
 
 def _describe(client: Client) -> list[Value]:
-    return [client.cell, server_cell(client.server.name), client.connection.authorized_user, client.connection.address]
+    return [client.cell, server_cell(client.server.name), name_user(client.connection), client.connection.address]
 
 
 def _first_rows(title: str, columns: list[Column], rows: list[list[Value]], empty: str) -> Table:

@@ -1,15 +1,26 @@
 """The console's conversions between values and the text of its pages."""
 
+import json
+import re
+from datetime import UTC, datetime
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from services.monitor.console import settings
 from services.monitor.console.endpoints import render_shell
-from services.monitor.console.login.payloads import to_bytes, to_editable
+from services.monitor.console.login.payloads import describe, to_bytes, to_editable
+from services.monitor.console.pages.configuration import describe_settings
 from services.monitor.console.pages.runbook import _read_entries, parse_entry
+from services.monitor.console.publishers import Publisher
 from services.shared.client.errors import CommandError
+from services.shared.client.redrive.letters import StoredMessage
 from services.shared.problems.kinds import KINDS
+from services.shared.problems.stall import explain_stall
+from services.shared.system.reports import ConsumerStatus
+from services.shared.wire.plurals import counted
+from tests.kit.servers import REPOSITORY
 
 NUMBERS = st.integers(1, 2**63 - 1) | st.integers(1, 999).map(lambda count: count * 3600 * 10**9)
 
@@ -66,3 +77,60 @@ def test_page_is_self_contained_and_sets_csp():
     assert "https://" not in text
     assert "/*style*/" not in text
     assert "default-src 'none'" in page.headers["Content-Security-Policy"]
+
+
+def test_settings_are_shown_in_ordinary_units_and_the_json_is_complete():
+    config = {
+        "max_age": 90 * 60 * 10**9,
+        "max_bytes": 3 << 29,
+        "max_msgs": -1,
+        "max_msgs_per_subject": 5000,
+        "sealed": False,
+        "deny_purge": True,
+        "consumer_limits": {"inactive_threshold": 86_400 * 10**9},
+        "metadata": {"_nats.ver": "2.15.1", "team": "billing"},
+    }
+    shown = describe_settings("stream", config)
+    expected = {
+        "Maximum age": "1 hour 30 minutes",
+        "Maximum size": "1.5 GiB",
+        "Maximum messages": "no limit",
+        "Maximum messages per subject": "5,000",
+        "Sealed": "",
+        "Deny purge": "yes",
+        "Consumer limits": "inactive_threshold: 1 day",
+        "Metadata": "team: billing",
+    }
+    assert expected.items() <= shown.items.items() and json.loads(shown.json) == config
+
+
+def test_counts_agree_with_their_nouns():
+    assert [counted(count, "message") for count in (0, 1, 2000)] == ["0 messages", "1 message", "2,000 messages"]
+    assert explain_stall(ConsumerStatus("C", 0, 1, 0, 0)) == "Consumer C is waiting for 1 ack, 0 after a redelivery."
+    folders = ("services/monitor", "services/shared/problems", "services/shared/client")
+    sources = [path for folder in folders for path in (REPOSITORY / folder).rglob("*.py")]
+    assert sources and not [path for path in sources if re.search(r"[a-zA-Z]\(s\)", path.read_text())]
+
+
+@pytest.mark.parametrize(
+    ("stamps", "expected"),
+    [
+        ([b"account=SHOP"], Publisher("SHOP")),
+        ([b"account=%24G&user=a%26site%3Db+c&later=1"], Publisher("$G", user="a&site=b c")),
+        ([b"account=A&user=\xff%ff"], Publisher("A", user="\ufffd\ufffd")),
+        ([b"user=till7"], None),
+        ([b"account=A&user=a&user=b"], None),
+        ([b"account=A", b"account=B"], None),
+    ],
+)
+def test_header_that_names_no_single_publisher_stays_an_ordinary_header(stamps, expected):
+    headers = b"NATS/1.0\r\n" + b"".join(b"Natsfleet-Publisher: %s\r\n" % each for each in stamps) + b"\r\n"
+    message = describe(StoredMessage("a", 1, datetime.now(UTC), headers))
+    assert (message.publisher, len(message.headers)) == (expected, 0 if expected else len(stamps))
+
+
+def test_publisher_is_found_by_its_user_or_its_site():
+    headers = b"NATS/1.0\r\nNatsfleet-Publisher: account=SHOP&issuer=https%3A%2F%2Fid.example.com&site=store-12\r\n\r\n"
+    publisher = describe(StoredMessage("a", 1, datetime.now(UTC), headers)).publisher
+    assert publisher == Publisher("SHOP", issuer="https://id.example.com", site="store-12")
+    assert [publisher.matches(text) for text in ("Store-1", "shop", "example")] == [True, False, False]

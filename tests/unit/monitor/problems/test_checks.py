@@ -11,7 +11,8 @@ from services.monitor.console.pages.charts import MESSAGES, sum_steps
 from services.monitor.problems.checks import find_problems
 from services.monitor.problems.observation import Observation, Server
 from services.monitor.system.client import ServerRef
-from services.monitor.system.history import HISTORY_S, SERVERS_MAX, History
+from services.monitor.system.history import SERVERS_MAX, History
+from services.monitor.system.series import HISTORY_S
 from services.monitor.system.views import Leafnode, Link, Statistics
 from services.shared.problems.kinds import KINDS
 from services.shared.system import reports

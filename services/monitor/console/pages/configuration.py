@@ -1,0 +1,75 @@
+"""Shows the configuration of a stream, a bucket or a consumer in ordinary units."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from services.monitor.console.pages.layout import Settings, Value
+from services.monitor.console.settings import SETTINGS, Kind
+from services.monitor.system.raw_json import indent_json
+from services.shared.config.units import HOUR, MILLISECOND, MINUTE, SECOND
+from services.shared.problems.formatting import format_bytes
+from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.plurals import counted
+
+_UNITS: Final = {
+    "day": 24 * HOUR,
+    "hour": HOUR,
+    "minute": MINUTE,
+    "second": SECOND,
+    "millisecond": MILLISECOND,
+    "nanosecond": 1,
+}
+_DURATIONS: Final = frozenset(
+    (
+        *("max_age", "duplicate_window", "subject_delete_marker_ttl", "ack_wait", "backoff", "max_expires"),
+        *("idle_heartbeat", "inactive_threshold", "priority_timeout"),
+    )
+)
+_SIZES: Final = frozenset(("max_bytes", "max_msg_size"))
+_UNSET: Final = {"filter_subjects": "all", "inactive_threshold": "never", "duplicate_window": "none", "ack_wait": ""}
+_SHOWN_ELSEWHERE: Final = frozenset(("name", "durable_name", "filter_subject", "pause_until"))
+_SERVER_METADATA: Final = "_nats."
+
+
+def spell_duration(value_ns: int) -> str:
+    """Return a positive duration exactly, such as `1 hour 30 minutes`."""
+    parts = []
+    for unit, size in _UNITS.items():
+        count, value_ns = divmod(value_ns, size)
+        parts += [counted(count, unit)] if count else []
+    return " ".join(parts)
+
+
+def _describe(name: str, value: object) -> str:
+    """Return an empty string for a value that stands for "off" or "no limit"."""
+    if isinstance(value, bool):
+        return "yes" if value else ""
+    if isinstance(value, int):
+        if value <= 0:
+            return ""
+        return spell_duration(value) if name in _DURATIONS else format_bytes(value) if name in _SIZES else f"{value:,}"
+    if isinstance(value, list):
+        separator = "; " if any(isinstance(each, dict) for each in value) else ", "
+        return separator.join(_describe(name, each) for each in value)
+    if isinstance(value, dict):
+        texts = {key: _describe(key, each) for key, each in value.items() if not key.startswith(_SERVER_METADATA)}
+        return ", ".join(f"{key}: {text}" for key, text in texts.items() if text)
+    return "" if value is None else str(value)
+
+
+def describe_settings(kind: Kind, config: object) -> Settings:
+    """List the settings that forms offer, and then all others that are set."""
+    values: JsonObject = dict(config) if isinstance(config, dict) else {}
+    if only := values.get("filter_subject"):
+        values["filter_subjects"] = [only]
+    items: dict[str, Value] = {}
+    for setting in SETTINGS[kind]:
+        text = _describe(setting.name, values.pop(setting.name, None))
+        items[setting.label] = text or _UNSET.get(setting.name, "no limit" if setting.number else "")
+    for name, value in values.items():
+        if name not in _SHOWN_ELSEWHERE:
+            items[name.replace("_", " ").capitalize()] = _describe(name, value)
+    return Settings("Settings", items, indent_json(msgspec.json.encode(config)).decode())

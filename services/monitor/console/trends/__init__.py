@@ -1,0 +1,1 @@
+"""The recent figures of the streams, consumers and sites whose pages somebody has opened."""
