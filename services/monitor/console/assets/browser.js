@@ -56,7 +56,7 @@ const download = async (request, name) => {
 
 const SEARCH_FIELDS = {
   messages: [
-    { name: "subject", label: "Subject, with * or >" },
+    { name: "subject", label: "Subject", hint: "may have * or >" },
     { name: "header", label: "Header contains" },
     { name: "text", label: "Payload contains" },
     { name: "publisher", label: "Publisher", hint: "user or site" },

@@ -22,6 +22,7 @@ CARD_PADDING: Final = 34
 COLUMNS_WIDTH: Final = 900
 _SPANS_MINUTES: Final = (4, 12, 20, 40, 60)
 _TICKS: Final = 4
+HEIGHT: Final = 170
 
 
 class Line(NamedTuple):
@@ -107,11 +108,11 @@ def sum_steps(servers: Iterable[Sequence[Sample | Figures]], line: Line, now_s: 
     return {step: value for step, value in sums.items() if step * STEP_S < HISTORY_S}
 
 
-def build_charts(context: Context, names: Iterable[str], *metrics: Metric) -> list[Chart]:
+def build_charts(context: Context, names: Iterable[str], *metrics: Metric, height: int = HEIGHT) -> list[Chart]:
     """Draw the sums over these servers."""
     servers, now_s = [context.history.samples(name) for name in names], context.seen.now_s
     return [
-        _draw(context, metric, [sum_steps(servers, line, now_s) for line in metric.lines], columns=2)
+        _draw(context, metric, [sum_steps(servers, line, now_s) for line in metric.lines], columns=2, height=height)
         for metric in metrics
     ]
 
@@ -128,11 +129,13 @@ def build_trends(context: Context, samples: Sequence[Figures], *metrics: Metric)
 def _round_up(value: float, base: int) -> float:
     """Return the next number that `_TICKS` divides into round steps."""
     unit = base ** math.floor(math.log(max(value / _TICKS, 1), base))
-    steps = (1, 2, 5, 10, 20, 50, 100, 200, 500, base)
+    steps = (1, 2, 5, 10, 20, 50, 100, 200, 500) if base == 1000 else tuple(1 << power for power in range(10))
     return float(_TICKS * unit * next((step for step in steps if _TICKS * unit * step >= value), base))
 
 
-def _draw(context: Context, metric: Metric, lines: Sequence[dict[int, float]], *, columns: int) -> Chart:
+def _draw(
+    context: Context, metric: Metric, lines: Sequence[dict[int, float]], *, columns: int, height: int = HEIGHT
+) -> Chart:
     oldest = max((step for sums in lines for step in sums), default=0)
     minutes = next(span for span in _SPANS_MINUTES if span * 60 >= oldest * STEP_S)
     peak = max((value for sums in lines for value in sums.values()), default=0)
@@ -146,6 +149,7 @@ def _draw(context: Context, metric: Metric, lines: Sequence[dict[int, float]], *
         x_labels=[f"{minutes * at:g} min" if at else "now" for at in shares[::-1]],
         y_labels=[metric.format(top * share) for share in shares],
         width=card_width(context, columns),
+        height=height,
     )
     values = [
         ", ".join(

@@ -6,9 +6,8 @@ from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import Final
 
-HEIGHT: Final = 170
 _TOP: Final = 8
-_BOTTOM: Final = HEIGHT - 24
+_BOTTOM_MARGIN: Final = 24
 _RIGHT_MARGIN: Final = 14
 _LABEL_GAP: Final = 6
 _SINGLE_STEP_WIDTH: Final = 4
@@ -16,19 +15,26 @@ _CHARACTER_WIDTH: Final = 7
 
 
 def draw_lines(
-    lines: Sequence[Mapping[int, float]], *, steps: int, x_labels: Sequence[str], y_labels: Sequence[str], width: int
+    lines: Sequence[Mapping[int, float]],
+    *,
+    steps: int,
+    x_labels: Sequence[str],
+    y_labels: Sequence[str],
+    width: int,
+    height: int,
 ) -> str:
     """Each line maps steps to heights from 0 to 1. Step 0 is at the right edge, and a missing step leaves a gap.
 
     The labels are spread evenly, from the left and from the bottom.
     """
     left, right = _CHARACTER_WIDTH * max(4, *map(len, y_labels)) + _LABEL_GAP, width - _RIGHT_MARGIN
+    bottom = height - _BOTTOM_MARGIN
 
     def x_at(share: float) -> str:
         return f"{left + (right - left) * share:.1f}"
 
     def y_at(share: float) -> str:
-        return f"{_BOTTOM - (_BOTTOM - _TOP) * share:.1f}"
+        return f"{bottom - (bottom - _TOP) * share:.1f}"
 
     def trace(line: Mapping[int, float]) -> str:
         path = ""
@@ -45,10 +51,10 @@ def draw_lines(
         for y, label in rows
     )
     x_axis = "".join(
-        f'<path d="M{x} {_TOP}V{_BOTTOM}"/><text x="{x}" y="{HEIGHT - 6}">{label}</text>' for x, label in columns
+        f'<path d="M{x} {_TOP}V{bottom}"/><text x="{x}" y="{height - 6}">{label}</text>' for x, label in columns
     )
     paths = "".join(f'<g class="series serie-{at}"><path d="{trace(line)}"/></g>' for at, line in enumerate(lines))
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}">'
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}">'
         f'<g class="axis y">{y_axis}</g><g class="axis x">{x_axis}</g>{paths}</svg>'
     )

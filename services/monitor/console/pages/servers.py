@@ -147,13 +147,14 @@ async def overview(context: Context) -> Page:
     note = f"There are {summary.omitted} more of the same kinds." if summary.omitted else ""
     rows = [_row(context, name) for name in names[:OVERVIEW_SERVERS_MAX]]
     more = Cell(f"All {len(names)} servers", link("servers")) if len(names) > len(rows) else None
+    topology = build_topology(context, leafz)
     sections = [
         Problems(
             "Problems", context.link_problems(summary.problems), note if summary.problems else "Nothing is wrong."
         ),
         Facts("Totals", totals, is_large=True),
-        *charts.build_charts(context, names, charts.MESSAGES),
-        build_topology(context, leafz),
+        *charts.build_charts(context, names, charts.MESSAGES, height=max(topology.height, charts.HEIGHT)),
+        topology,
         Table("Servers", _COLUMNS, rows, "No server is responding.", more=more),
         *charts.build_charts(context, names, charts.BYTES, charts.STORAGE if seen.jetstream else charts.CONNECTIONS),
     ]

@@ -92,5 +92,7 @@ def test_rate_survives_a_reset_counter_and_skips_unknown_figures():
 
 
 def test_line_spans_the_axes_and_has_a_gap_where_steps_are_missing():
-    svg = draw_lines([{0: 1, 1: 0.5, 4: 0}], steps=4, x_labels=["then", "now"], y_labels=["0", "8"], width=448)
+    svg = draw_lines(
+        [{0: 1, 1: 0.5, 4: 0}], steps=4, x_labels=["then", "now"], y_labels=["0", "8"], width=448, height=170
+    )
     assert fromstring(svg)[-1][0].get("d") == "M434.0 8.0L334.0 77.0M34.0 146.0h-4"
