@@ -189,12 +189,12 @@ class EventDispatcher:
                 )
                 self._log.error(f"{self._prefix(event.cid)} - {violation}{total}")
             case LatencySampled() | RemoteRequestAnswered():
-                self._system.on_service_latency(event)
+                self._system.measurements.on_service_latency(event)
             case SlowConsumer():
                 write = self._log.warn if is_link(event.cid) else self._log.info
                 write(f"{self._prefix(event.cid)} - {event.text}")
                 if event.text.startswith("Slow Consumer Detected") and self.is_peer(event.cid):
-                    self._system.harms.add("slow_consumer", self._prefix(event.cid))
+                    self._system.monitoring.harms.add("slow_consumer", self._prefix(event.cid))
             case AutoUnsubscribed(cid, sid, limit):
                 name = sid.decode(errors="replace")
                 self._log.debug(f"{self._prefix(cid)} - Auto-unsubscribe limit of {limit} reached for sid '{name}'")
@@ -216,7 +216,7 @@ class EventDispatcher:
             case ClientInfoReceived():
                 self._check_info(event.cid, event.json)
             case MessageTraced() | TraceReported():
-                self._system.on_message_traced(event)
+                self._system.measurements.on_message_traced(event)
             case ProtocolTrace():
                 self._trace(event)
             case MqttStep() if self.on_mqtt is not None:
@@ -236,7 +236,7 @@ class EventDispatcher:
     def _on_closed(self, event: ConnectionClosed) -> None:
         if not is_link(event.cid):
             for prefix in filter(None, (handler.log_prefix(event.cid) for handler in self._peer_handlers)):
-                self._system.harms.on_refused(event.reason, f"{prefix}: {event.reason.text}")
+                self._system.monitoring.harms.on_refused(event.reason, f"{prefix}: {event.reason.text}")
         if any(handler.on_closed(event.cid, event.reason, event.detail) for handler in self._peer_handlers):
             return
         if self.leafnodes is not None:
@@ -278,8 +278,8 @@ class EventDispatcher:
             final_stats=event.stats,
             subscriptions=event.subscriptions,
         )
-        self._system.ring.add(closed)
-        self._system.harms.on_closed(closed)
+        self._system.monitoring.ring.add(closed)
+        self._system.monitoring.harms.on_closed(closed)
         return closed
 
     def _check_info(self, cid: int, text: bytes) -> None:

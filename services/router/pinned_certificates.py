@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from services.router.auth.directory import ConnectionType
 from services.router.connections.metadata import decode_metadata
 from services.router.lifecycle.core import RouterCore
-from services.router.system.service import Topology
+from services.router.system.topology import Topology
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.net.tls import matches_pins

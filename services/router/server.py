@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
 import trio
@@ -25,7 +24,8 @@ from services.router.ocsp.service import OcspService
 from services.router.pinned_certificates import close_unpinned
 from services.router.role_links.node_roles import NodeRoles
 from services.router.system.callout_requests import CalloutRequests
-from services.router.system.service import SystemService, Topology
+from services.router.system.service import SystemService
+from services.router.system.topology import Topology
 from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
 from services.shared.config.options.node import Options
 from services.shared.process.control import (
@@ -133,7 +133,9 @@ class Router:
             log=log,
         )
         self._dispatcher = EventDispatcher(core, self._system, on_message=self._on_message)
-        self._client_setup = ClientSetup(engine=engine, connect_handler=handler, ring=self._system.ring, log=log)
+        self._client_setup = ClientSetup(
+            engine=engine, connect_handler=handler, ring=self._system.monitoring.ring, log=log
+        )
         sockets = {LISTENERS[name]: fd for name, fd in plan.sockets.items() if name in LISTENERS}
         self._listeners = ClientListeners(
             sockets,
@@ -148,7 +150,7 @@ class Router:
         handler.on_auth_error = self._system.on_auth_error
         handler.on_authorized = self._system.on_authorized
         self._client_setup.on_handshake_failed = self._system.on_handshake_failed
-        self._client_setup.on_refused = self._cluster.on_refused = self._system.harms.on_refused
+        self._client_setup.on_refused = self._cluster.on_refused = self._system.monitoring.harms.on_refused
 
     # Startup.
 
@@ -183,7 +185,7 @@ class Router:
         self._start_edge()
         if enabled_mqtt(options) is not None:
             self._start_mqtt()
-        detector = StallDetector(self._core.log, self._channel, count=self._system.long_steps.count_own)
+        detector = StallDetector(self._core.log, self._channel, count=self._system.monitoring.long_steps.count_own)
         nursery.start_soon(detector.run, options.fleet.long_step_ns, name="stall detector")
         nursery.start_soon(self._dispatcher.run, name="events")
         nursery.start_soon(self._start_listeners, handshakers)
@@ -244,9 +246,7 @@ class Router:
         self._dispatcher.leafnodes = service
         self._client_setup.leafnodes = service.acceptor
         self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
-        service.connect_handler.on_connected = self._system.on_leafnode_connected
-        service.on_status_wanted = partial(self._system.report_to_hub, service.registry)
-        self._system.compare_sites(service.connect_handler)
+        self._system.attach_leafnodes(service)
         service.on_template = self._on_template
 
     def _start_edge(self) -> None:
@@ -313,13 +313,13 @@ class Router:
                 if self._template_file is not None and self._template_file.refused is not None:
                     self._on_template(self._template_file.refused)
             case ReloadOutcome():
-                self._system.on_reload_outcome(command)
+                self._system.monitoring.on_reload_outcome(command)
                 if self._template_file is not None:
                     self._template_file.on_reload_outcome(command)
                 if self._roles.resolver is not None:
                     self._roles.resolver.on_reload_result(command)
             case ReloadRejections():
-                self._system.rejections = command
+                self._system.monitoring.rejections = command
             case StreamsReady():
                 self._opening.on_report(command.opening_accounts)
             case AccountLookupDone():
