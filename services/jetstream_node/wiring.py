@@ -292,7 +292,14 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         transfers=transfers,
         swaps=swaps,
         incidents=IncidentReporter(
-            store, registry, nodes, info_builder, publisher.advise, log, is_unopened=reconciler.is_unopened
+            store,
+            registry,
+            nodes,
+            info_builder,
+            publisher.advise,
+            log,
+            is_unopened=reconciler.is_unopened,
+            is_removed=lambda: meta.machine.removed.get(nodes.local.node_id) == nodes.local.incarnation,
         ),
         surveyor=surveyor,
         disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, transfers, log),

@@ -40,7 +40,10 @@ class IncidentReporter:
         log: Logger,
         *,
         is_unopened: Callable[[int], bool],
+        is_removed: Callable[[], bool],
     ) -> None:
+        self._is_removed = is_removed
+        self._has_reported_removal = False
         self._is_unopened = is_unopened
         self._store = store
         self._registry = registry
@@ -74,7 +77,7 @@ class IncidentReporter:
         return self._unhealthy.get(group, 0) * CHECK_INTERVAL_S
 
     async def run(self) -> None:
-        """Poll for groups that have lost their quorum and report each loss once."""
+        """Report each lost quorum once. A node that was removed has no quorum to lose, and reports its removal."""
         while True:
             await wait_for_tick(CHECK_INTERVAL_S)
             unhealthy = await self._store.poll(Inspect())
@@ -84,10 +87,18 @@ class IncidentReporter:
                 group for group, reason in unhealthy.items() if reason == "no_leader" and self._needs_quorum(group)
             ]
             self._leaderless = {group: self._leaderless.get(group, 0) + 1 for group in leaderless}
+            if self._is_removed():
+                self._report_removal()
+                continue
             for group in leaderless:
                 if self._leaderless[group] == STALLED_CHECKS:
                     with suppress(ApiError):  # deleted concurrently
                         await self._report_stall(group)
+
+    def _report_removal(self) -> None:
+        if not self._has_reported_removal:
+            self._has_reported_removal = True
+            self._log.warn("This node was removed from the JetStream cluster. Stop it; it joins again if it restarts")
 
     def _needs_quorum(self, group: int) -> bool:
         """Return whether the lack of a leader can mean a lost quorum. A replica that is not open has no leader either."""

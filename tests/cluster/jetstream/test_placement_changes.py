@@ -9,8 +9,9 @@ from collections import Counter
 import pytest
 
 from services.jetstream_node.api.meta_leader.move_commits import MOVES_AT_ONCE
+from services.jetstream_node.monitoring.incidents import CHECK_INTERVAL_S, STALLED_CHECKS
 from tests.cluster.jetstream.test_placement import ACCOUNTS, TAGS, get_peer_names, is_settled, wait_for_stream
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 from tests.kit.system_client import system_client
@@ -314,3 +315,22 @@ async def test_repeated_step_downs_reach_every_replica(shared_cluster):
             await shared_cluster.wait_caught_up("S", via="n1")
             await js.api("STREAM.LEADER.STEPDOWN.S")
             leaders.append(await shared_cluster.wait_for_new_leader("S", via="n1", excluding=leaders[-1:]))
+
+
+@simulated
+async def test_removed_node_that_still_runs_says_that_it_was_removed():
+    async with simulated_cluster(more=ACCOUNTS) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream_when_ready("S", num_replicas=3)
+        await cluster.wait_caught_up("S", via="n1")
+        async with system_client(cluster.servers["n1"]) as system:
+            assert (await system.request_with_retry("$JS.API.SERVER.REMOVE", b'{"peer": "n3"}'))["success"]
+        await cluster.wait_for_log("n3", "This node was removed from the JetStream cluster")
+        await pace(3 * STALLED_CHECKS * CHECK_INTERVAL_S, why="a lost quorum is reported only after several checks")
+        log = cluster.servers["n3"].log_text()
+        assert (log.count("This node was removed"), "NO quorum" in log) == (1, False)
+        await cluster.stop("n3")
+        await cluster.start("n3")
+        await cluster.wait_for_all_peers()
+        await pace(3 * CHECK_INTERVAL_S, why="a removal is reported at the next check")
+        assert "This node was removed" not in cluster.servers["n3"].log_text()  # the log of the new process

@@ -31,6 +31,7 @@ async def test_replicas_that_are_not_open_are_not_reported_as_stalled(autojump_c
         None,
         Logger(lambda level, text, about: lines.append(text)),
         is_unopened=lambda group: group == UNOPENED,
+        is_removed=lambda: False,
     )
     with trio.move_on_after(3 * STALLED_CHECKS * CHECK_INTERVAL_S):
         await reporter.run()
