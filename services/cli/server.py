@@ -144,7 +144,7 @@ def _run_signal_command(request: str) -> int:
 def check_config(flags: FlagOverrides, invocation: Invocation, *, with_summary: bool = False) -> PrintAndExit:
     """Return the output and exit code of `-t`. It accepts what would start, so warnings are only printed."""
     from services.cli.check import check_startup
-    from services.supervisor.log.banner import list_expired_operators
+    from services.supervisor.log.banner import list_trust_warnings
 
     try:
         loaded = _load(flags, invocation)
@@ -152,7 +152,7 @@ def check_config(flags: FlagOverrides, invocation: Invocation, *, with_summary: 
     except ConfigError as error:
         return build_error_exit(str(error))
     verdict = f"{SERVER_PROGRAM}: configuration file {flags.config_file} is valid ({loaded.options.config_digest})"
-    lines = (*loaded.warnings, *loaded.options.file_warnings, *list_expired_operators(loaded.options), verdict)
+    lines = (*loaded.warnings, *loaded.options.file_warnings, *list_trust_warnings(loaded.options), verdict)
     stdout = _format_summary(invocation.adjust(loaded.options)) if with_summary else ""
     return PrintAndExit(stdout=stdout, stderr="".join(f"{line}\n" for line in lines))
 
@@ -231,7 +231,7 @@ def make_config_reloader(
         nonlocal fallbacks, fallbacks_by_digest
         from services.shared.config.reload.diff import ReloadRejected, diff_options
         from services.shared.config.validation import validate_options
-        from services.supervisor.log.banner import list_expired_operators
+        from services.supervisor.log.banner import list_trust_warnings
 
         # The last result counts only if the supervisor has applied it.
         fallbacks = fallbacks_by_digest.get(previous.config_digest, fallbacks)
@@ -263,7 +263,7 @@ def make_config_reloader(
         fallbacks_by_digest = {outcome.options.config_digest: loaded.fallbacks}
         already_logged = set(previous.ignored_options)
         ignored = [text for text in options.ignored_options if text not in already_logged]
-        warnings = (*loaded.warnings, *options.file_warnings, *ignored, *list_expired_operators(options))
+        warnings = (*loaded.warnings, *options.file_warnings, *ignored, *list_trust_warnings(options))
         return ReloadResult(
             options=outcome.options, lines=outcome.lines, warnings=warnings, files=_add_modes(loaded.files)
         )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -22,7 +21,7 @@ from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
 from services.shared.config.site_template import build_site_template, list_hub_streams, list_site_streams
 from services.shared.config.urls import parse_leaf_url
-from services.shared.files.text import TextEncodingError, decode_trimmed_lines
+from services.shared.files.site_ca import SiteCaError, read_site_ca
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.system.enrolment import (
     AddSite,
@@ -37,7 +36,6 @@ from services.shared.wire.edge import find_name_error
 from services.shared.wire.quote import quote
 
 PAGE_SITES: Final = 1000
-_CERTIFICATE_END: Final = "-----END CERTIFICATE-----"
 
 
 class EnrolmentError(Exception):
@@ -168,12 +166,7 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
 
 
 def _read_ca(path: str) -> str:
-    """Return only the certificates, because the file may also have a key."""
     try:
-        text = decode_trimmed_lines(Path(path).read_bytes())
-    except (OSError, TextEncodingError) as error:
-        raise EnrolmentError(f"cannot read the ca_file of the edge block: {error}") from None
-    blocks = [part.partition(_CERTIFICATE_END) for part in text.split("-----BEGIN CERTIFICATE-----")[1:]]
-    if not blocks or not all(end for _, end, _ in blocks):
-        raise EnrolmentError(f"the ca_file of the edge block, {path}, has no complete PEM certificate")
-    return "".join(f"-----BEGIN CERTIFICATE-----{body}{end}\n" for body, end, _ in blocks)
+        return read_site_ca(path)
+    except SiteCaError as error:
+        raise EnrolmentError(str(error)) from None

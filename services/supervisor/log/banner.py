@@ -45,7 +45,7 @@ def startup_lines(options: Options, *, identity: Identity, commit: str) -> Itera
         yield "WRN", "Plaintext passwords detected, use nkeys or bcrypt"
     if options.config_file:
         yield "INF", f"Using configuration file: {options.config_file} ({options.config_digest})"
-    for warning in (*options.file_warnings, *options.ignored_options):
+    for warning in (*options.file_warnings, *options.ignored_options, *_check_site_ca(options)):
         yield "WRN", warning
     for error in callout_errors(options):
         yield "ERR", error
@@ -66,12 +66,29 @@ def _operator_lines(options: Options) -> Iterator[Line]:
         yield "INF", f"  Operator: {quote(claims.name)}"
         yield "INF", f"  Issued  : {_format_date(claims.issued_s)}"
         yield "INF", f"  Expires : {_format_date(claims.expires_s) if claims.expires_s else 'Never'}"
-    yield from (("WRN", text) for text in list_expired_operators(options))
+    yield from (("WRN", text) for text in _list_expired_operators(options))
     if not options.system_account:
         yield "WRN", "Trusted Operators should utilize a System Account"
 
 
-def list_expired_operators(options: Options) -> list[str]:
+def list_trust_warnings(options: Options) -> list[str]:
+    """Return the warnings about the operators and the CA of edge sites. Neither keeps a node from serving."""
+    return [*_list_expired_operators(options), *_check_site_ca(options)]
+
+
+def _check_site_ca(options: Options) -> list[str]:
+    if options.fleet.edge is None or not options.fleet.edge.ca_file:
+        return []
+    from services.shared.files.site_ca import SiteCaError, read_site_ca  # Lazy: only a hub needs it.
+
+    try:
+        read_site_ca(options.fleet.edge.ca_file)
+    except SiteCaError as error:
+        return [f"`natsfleet edge add` will fail: {error}"]
+    return []
+
+
+def _list_expired_operators(options: Options) -> list[str]:
     """Return a warning for each trusted operator whose JWT has expired."""
     if not options.operators.jwts:
         return []

@@ -80,3 +80,32 @@ def test_check_creates_no_file_and_binds_no_port(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert check(tmp_path, f"port: {taken.getsockname()[1]}{config}") == 0
     assert [path.name for path in tmp_path.iterdir()] == ["node.conf"]
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"), [(None, "No such file or directory"), ("text", "has no complete PEM certificate")]
+)
+def test_check_and_startup_warn_of_an_unusable_ca_file_for_sites(
+    content: str | None, warning: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = tmp_path / "ca.pem"
+    if content is not None:
+        path.write_text(content)
+    config = f"""
+        jetstream {{ store_dir: "{tmp_path}/js", domain: hub }}, leafnodes {{ listen: "127.0.0.1:-1" }}
+        fleet {{ edge {{ ca_file: "{path}" }} }}
+    """
+    assert check(tmp_path, config) == 0
+    (line,) = (each for each in capsys.readouterr().err.splitlines() if "ca_file of the edge block" in each)
+    assert warning in line
+    assert str(path) in line
+    server = Server(ServerKind.NATSFLEET, config=config)
+    try:
+        server.wait_ready()
+        assert line in server.log_text()
+    finally:
+        server.discard()
+
+    path.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    assert check(tmp_path, config) == 0
+    assert "ca_file" not in capsys.readouterr().err
