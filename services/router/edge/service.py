@@ -14,9 +14,10 @@ from services.router.auth.directory import ListenerKind
 from services.router.auth.login_waits import AccountLookup
 from services.router.auth.result import Rejected
 from services.router.edge.admin import EnrolmentError, SiteAdmin
-from services.router.edge.hub_streams import HubStreamError, create_hub_streams
 from services.router.edge.mirrors import open_mirror
+from services.router.edge.outage import Outage
 from services.router.edge.records import SiteRecords
+from services.router.edge.stream_provider import HubStreamProvider, SiteAccount
 from services.router.jetstream.client import JetStreamClient, StoreError
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.site_rights import SiteLogin, check_claim, check_record, find_account
@@ -24,7 +25,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.router.system.peer_requests import PeerRequests
 from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.site_template import combine_grants, list_hub_streams
+from services.shared.config.site_template import combine_grants
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import MqttEngine
@@ -32,12 +33,12 @@ from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.ticks import find_next_tick
 from services.shared.system import enrolment
 from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse
-from services.shared.system.reports import Enrolment, StreamName, UnappliedDeclaration
+from services.shared.system.reports import Enrolment
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.edge import INBOX_PREFIX, MIRROR_API
+from services.shared.wire.edge import INBOX_PREFIX, MIRROR_API, RECORDS_STREAM
 from services.shared.wire.internal_subjects import SITES_CHANGED, SITES_CONNECTED
 from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -49,8 +50,6 @@ CHECK_INTERVAL_S: Final = 5.0
 READ_PAUSE_FACTOR: Final = 4
 """After it has read all records, a node pauses this many times as long, for up to `READ_PAUSE_MAX_S`."""
 READ_PAUSE_MAX_S: Final = 2.0
-RETRY_PAUSE_MAX_S: Final = 30.0
-"""The limit of the same pause before the streams that JetStream has refused are tried again."""
 REVOKED_REPORT_S: Final = 2 * 86_400
 GATHER_S: Final = 0.5
 MIRROR_REQUESTS_MAX: Final = 16
@@ -100,17 +99,19 @@ class EdgeService:
         self._changed = trio.Event()
         self._mirror_requests: dict[int, int] = {}
         self._mirror_locks: dict[str, trio.Lock] = {}
-        self._provided: dict[str, EdgeOptions] = {}
-        """For each site, the template whose hub streams are known to exist."""
-        self._unapplied: dict[str, UnappliedDeclaration] = {}
-        self._logged_in = trio.Event()
+        self._streams = HubStreamProvider(leafnodes, core.log, open_account=self._open_account)
+        self._outage = Outage(
+            core.log,
+            started="Cannot read the record of edge sites",
+            ended="JetStream answers for the record of edge sites again",
+        )
         leafnodes.on_site_login = lambda login: nursery.start_soon(self._log_in, login, name="site login")
         peers.subscribe(SITES_CHANGED, lambda _: self._changed.set())
         peers.serve(SITES_CONNECTED, self._report_connected)
         subject = f"$SYS.REQ.SERVER.{peers.server_id}.{enrolment.ENDPOINT}"
         peers.serve(subject, lambda request: nursery.start_soon(self._serve, request, name="edge request"))
         nursery.start_soon(self._follow_records, name="edge sites")
-        nursery.start_soon(self._provide_streams, name="hub streams")
+        nursery.start_soon(self._streams.run, name="hub streams")
 
     def summarize(self) -> Enrolment:
         known, since_s = {} if self._store is None else self._store.known, time.time() - REVOKED_REPORT_S
@@ -118,7 +119,7 @@ class EdgeService:
         return Enrolment(
             joined=[] if self._leafnodes.policy.edge is None else joined,
             revoked=[name for name, each in known.items() if each.revoked_s > since_s],
-            unapplied=list(self._unapplied.values()),
+            unapplied=self._streams.list_unapplied(),
         )
 
     def on_message(self, message: Delivery) -> bool:
@@ -146,8 +147,14 @@ class EdgeService:
         if (account := find_account(edge, self._leafnodes.directory)) is None:
             raise EnrolmentError(f"the edge block's account {quote(edge.account)} is unknown, or is the system account")
         if self._store is None or self._store.account != account.name:
-            self._store, self._provided = _Store(self._core, account.name), {}
+            if self._store is not None:
+                self._streams.check_all()
+            self._store = _Store(self._core, account.name)
         return self._store
+
+    async def _open_account(self) -> SiteAccount:
+        store = await self._open_store()
+        return SiteAccount(store.account, store.client, self._require_edge())
 
     # Logins.
 
@@ -165,8 +172,7 @@ class EdgeService:
                 result = Rejected(err_text=_UNAVAILABLE, close_reason=CloseReason.AUTHENTICATION_FAILURE, log_text=text)
             self._leafnodes.finish_site_login(login, result)
             if isinstance(result, SiteRecord):
-                self._provided.pop(name, None)
-                self._logged_in.set()
+                self._streams.on_login(cid)
 
     async def _check_record(self, login: SiteLogin) -> SiteRecord | Rejected:
         """Every login reads the record anew, so a node that is cut off from the others admits no revoked site."""
@@ -181,36 +187,6 @@ class EdgeService:
             if await store.records.replace(new, seq=seq):
                 self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {new.key}")
                 self._announce_change()
-
-    async def _provide_streams(self) -> None:
-        """Create the missing hub streams of the connected sites, after a login or a reload, and until that succeeds."""
-        while True:
-            self._logged_in, started_s = trio.Event(), trio.current_time()
-            sites = {each.name for each in self._leafnodes.enrolled.values()}
-            self._unapplied = {site: each for site, each in self._unapplied.items() if site in sites}
-            with Boundary(self._core.log, "the hub's streams of sites"), suppress(EnrolmentError, StoreError):
-                for site in sorted(sites):
-                    if self._provided.get(site) is not self._require_edge():
-                        await self._provide(site)
-            if self._unapplied:
-                ended_s = trio.current_time()
-                await trio.sleep_until(ended_s + min(READ_PAUSE_FACTOR * (ended_s - started_s), RETRY_PAUSE_MAX_S))
-            with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
-                await self._logged_in.wait()
-
-    async def _provide(self, site: str) -> None:
-        store, edge = await self._open_store(), self._require_edge()
-        try:
-            await create_hub_streams(store.client, list_hub_streams(edge, site))
-        except HubStreamError as error:
-            name, earlier = StreamName(store.account, error.stream), self._unapplied.get(site)
-            reason = f"The hub cannot set it up for the edge site {site}: {error.reason}"
-            if earlier is None or (earlier.stream, earlier.reason) != (name, reason):
-                self._unapplied[site] = UnappliedDeclaration(name, reason, time.time())
-                self._core.log.warn(f"Edge site {quote(site)}: {error}", About(store.account))
-        else:
-            self._provided[site] = edge
-            self._unapplied.pop(site, None)
 
     async def _serve_mirror(self, request: Delivery) -> None:
         with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):
@@ -234,7 +210,7 @@ class EdgeService:
         is_first = True
         while True:
             self._changed, started_s = trio.Event(), trio.current_time()
-            with Boundary(self._core.log, "the record of sites"), suppress(EnrolmentError, StoreError):
+            with Boundary(self._core.log, "the record of sites"), suppress(EnrolmentError), self._outage.watch():
                 await self._compare(await self._open_store(looks_up=is_first))
             is_first = False
             ended_s = trio.current_time()
@@ -245,6 +221,9 @@ class EdgeService:
     async def _compare(self, store: _Store) -> None:
         """Close the connections whose records have changed. A site that may stay then logs in again."""
         if (version := await store.records.read_version()) is None:
+            # The stream does not exist until the first site is added.
+            if store.version is not None or self._leafnodes.enrolled:
+                raise StoreError(f"stream {RECORDS_STREAM} did not respond, or has no leader")
             return
         if version != store.version:
             known = {record.name: record async for record, _ in store.records.read_all() if record is not None}
