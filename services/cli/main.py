@@ -142,8 +142,8 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
         signal.signal(signum, _exit_immediately)
 
     from services.cli.prefork import prefork_roles, will_start_node
+    from services.shared.linux.process import raise_descriptor_limit
     from services.shared.process import garbage
-    from services.shared.process.resource_limits import raise_descriptor_limit
 
     garbage.pause()
     raise_descriptor_limit()

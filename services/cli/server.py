@@ -273,8 +273,8 @@ def make_config_reloader(
 
 def _run_node(options: Options, files: ConfigFiles, reload_config: ReloadFunction, invocation: Invocation) -> NoReturn:
     from services.cli.redaction import redact_arguments
+    from services.shared.linux.process import read_arguments, set_arguments
     from services.shared.process.spawn import exit_immediately
-    from services.shared.process.title import read_arguments, set_arguments
     from services.supervisor.app import LaunchConfig, run_node
 
     visible = read_arguments()

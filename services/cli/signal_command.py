@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from services.shared.linux.process_table import list_pids, read_process_name
 from services.shared.telemetry.release import SERVER_PROGRAM
 from services.shared.wire.integers import parse_int64
 
@@ -82,16 +83,7 @@ def send_signal(text: str) -> None:
 
 def find_server_pids() -> list[int]:
     """Return the pids of other processes whose name contains `nats-server`, like `pgrep`."""
-    pids = sorted(int(name) for name in os.listdir("/proc") if name.isascii() and name.isdigit())
-    return [pid for pid in pids if pid != os.getpid() and SERVER_PROGRAM in _process_name(pid)]
-
-
-def _process_name(pid: int) -> str:
-    try:
-        with open(f"/proc/{pid}/comm", encoding="utf-8", errors="replace") as comm:
-            return comm.read().strip()
-    except OSError:
-        return ""  # the process just exited
+    return [pid for pid in list_pids() if pid != os.getpid() and SERVER_PROGRAM in read_process_name(pid)]
 
 
 def _read_pid_file(target: str) -> str:

@@ -14,6 +14,7 @@ from services.jetstream_node.storage.encryption import DecryptionError
 from services.shared.config.options.node import Options
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.files.directory_lock import DirectoryLockedError
+from services.shared.linux.process import memory_bytes
 from services.shared.process.control import (
     AccountLookupDone,
     ControlChannel,
@@ -32,7 +33,6 @@ from services.shared.process.control import (
     create_logger,
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import RolePlan
 
 SEED_BYTES: Final = 8

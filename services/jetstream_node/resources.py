@@ -17,7 +17,6 @@ from services.jetstream_node.storage.directory import (
     describe_limits,
     lock_store,
     lock_temporary_store,
-    read_mount,
     temporary_store_dir,
     usable_bytes,
 )
@@ -32,7 +31,8 @@ from services.shared.engine.limits import default_pending_bytes, engine_limits
 from services.shared.engine.native import ForwardingEngine, StreamWorker
 from services.shared.engine.operations import SetMetaId
 from services.shared.files.atomic_write import CorruptFileError
-from services.shared.process.resource_limits import cpu_limit
+from services.shared.linux.mounts import read_mount
+from services.shared.linux.process import cpu_limit
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
 

@@ -20,6 +20,8 @@ from services.monitor.system.client import ServerQueryClient
 from services.monitor.system.router_connection import RouterConnection
 from services.monitor.web.site import Site
 from services.shared.config.options.node import Options, OtlpOptions
+from services.shared.linux.process import schedule_batch
+from services.shared.linux.usage import node_usage
 from services.shared.net.https import ServerContexts
 from services.shared.net.web_server import WebServer, build_uvicorn_config
 from services.shared.process.control import (
@@ -33,9 +35,7 @@ from services.shared.process.control import (
     Stop,
     create_logger,
 )
-from services.shared.process.node_usage import node_usage
 from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
-from services.shared.process.scheduling import schedule_batch
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger

@@ -34,9 +34,8 @@ from services.shared.config.options.node import Options
 from services.shared.config.units import SECOND
 from services.shared.engine.limits import engine_limits, io_pool_size
 from services.shared.engine.native import ForwardingEngine
-from services.shared.process.resource_limits import memory_bytes
+from services.shared.linux.process import memory_bytes, schedule_batch, schedule_low_latency, usable_cores
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
-from services.shared.process.scheduling import schedule_batch, schedule_low_latency
 from services.shared.process.steps import Steps, run_at_once
 from services.shared.process.wall_clock import STEP_MEMORY_NS, WALL_CLOCK
 from services.shared.telemetry.log import Logger
@@ -73,7 +72,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     engine = ForwardingEngine(
         engine_limits(plan.options, memory_bytes=memory_bytes()),
         seed=seed,
-        io_threads=io_pool_size(plan.options, processors=len(os.sched_getaffinity(0))),
+        io_threads=io_pool_size(plan.options, processors=usable_cores()),
     )
     schedule_batch()
     engine.skip_cids((plan.router_number - 1) * CIDS_PER_ROUTER)

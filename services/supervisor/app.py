@@ -20,11 +20,11 @@ from msgspec.structs import replace
 from services.shared.config.load import ConfigFiles
 from services.shared.config.options.node import Options
 from services.shared.files.git_commit import read_git_commit
+from services.shared.linux.process import read_uptime_ns, set_process_name
 from services.shared.process import garbage
 from services.shared.process.role_plan import Identity
 from services.shared.process.signal_pipe import SignalPipe
 from services.shared.process.spawn import ForkedRole, fill_standard_descriptors
-from services.shared.process.title import set_process_name
 from services.shared.telemetry.log_stream import LogTargetError
 from services.shared.telemetry.release import SERVER_PROGRAM
 from services.supervisor.lifecycle.role_process import RoleProcess, fork
@@ -102,7 +102,7 @@ def run_node(launch: LaunchConfig) -> int:
         return EXIT_FAILED
     identity = _make_identity(options)
     forked = _fork_roles(node.plan.roles, launch.preforked)
-    node = replace(node, forked_uptime_s=time.clock_gettime(time.CLOCK_BOOTTIME))
+    node = replace(node, forked_uptime_s=read_uptime_ns() / 1e9)
 
     # Send the roles their plans first, so that they start up while the remaining modules are imported.
     running = {}

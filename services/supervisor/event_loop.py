@@ -189,7 +189,7 @@ class SupervisorLoop:
             self._restart(name, incarnation)
 
     def _check_network(self, network: NetworkWatch, now_ns: int) -> None:
-        from services.shared.net.interfaces import hosts_by_interface  # lazy: only needed for a separate role
+        from services.shared.linux.interfaces import hosts_by_interface  # lazy: only needed for a separate role
 
         try:
             is_lost = network.is_lost(hosts_by_interface(), now_ns=now_ns)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import struct
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -15,6 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from services.shared.config.options.node import Options
+from services.shared.linux.sockets import bind_datagram_socket, receive_datagram
 from services.shared.process.maintenance import LINK_ROLE, MaintenanceKey, ReloadResponse
 from services.shared.process.role_plan import NATS_LISTENER, Identity
 from services.shared.role_link.fd_passing import pass_link
@@ -26,8 +26,6 @@ from services.supervisor.status_files import format_monitor_url
 
 COMPARISON_TIMEOUT_S: Final = 60
 _REQUEST_BYTES_MAX: Final = 128
-_CREDENTIALS: Final = struct.Struct("iII")
-"""pid, uid, gid."""
 
 
 class _Received(NamedTuple):
@@ -53,9 +51,7 @@ class MaintenanceSocket:
             monitor_url=format_monitor_url(reloads.options, node),
             monitor_token=identity.monitor_token,
         )
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        self._socket.bind(f"\0{self.key.address}")
+        self._socket = bind_datagram_socket(self.key.address)
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -77,15 +73,11 @@ class MaintenanceSocket:
             self._log.write("WRN", f"Cannot serve a request on the maintenance socket: {error}")
 
     def _receive(self) -> _Received | None:
-        space = socket.CMSG_SPACE(_CREDENTIALS.size) + socket.CMSG_SPACE(struct.calcsize("i"))
         try:
-            text, ancillary, _, _ = self._socket.recvmsg(_REQUEST_BYTES_MAX, space, socket.MSG_CMSG_CLOEXEC)
+            text, uid, descriptors = receive_datagram(self._socket, bytes_max=_REQUEST_BYTES_MAX)
         except BlockingIOError:
             return None
-        parts = {kind: data for _, kind, data in ancillary}
-        descriptors = [fd for (fd,) in struct.iter_unpack("i", parts.get(socket.SCM_RIGHTS, b""))]
         try:
-            _, uid, _ = _CREDENTIALS.unpack(parts[socket.SCM_CREDENTIALS])
             token, _, request = text.partition(b" ")
             if uid not in (0, os.geteuid()) or not compare_digest(token, self.key.token.encode()) or not descriptors:
                 return None  # Any local user can send a datagram, so it is not worth a log line.

@@ -139,7 +139,7 @@ class StatusFiles:
         self._ports_path = ""
 
     def _ports_entries(self) -> dict[str, list[str]]:
-        from services.shared.net.interfaces import local_hosts  # lazy: only needed for a ports file
+        from services.shared.linux.interfaces import local_hosts  # lazy: only needed for a ports file
 
         local = local_hosts()
         entries = {}

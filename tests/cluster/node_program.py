@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import FleetOptions, LogOptions, Options
-from services.shared.process.parent_death import set_parent_death_signal
+from services.shared.linux.process import set_parent_death_signal
 from services.shared.process.spawn import exit_immediately
 from services.supervisor.app import LaunchConfig, run_node
 from services.supervisor.node.roles import RoleSpec

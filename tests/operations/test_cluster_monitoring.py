@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import trio
 
-from services.shared.process.resource_limits import raise_descriptor_limit
+from services.shared.linux.process import raise_descriptor_limit
 from tests.kit.browser import browser
 from tests.kit.console import Operator
 from tests.kit.eventually import consistently, eventually

@@ -27,18 +27,34 @@ RUST_EXCEPTIONS: Final = (
 PYTHON_BYPASS: Final = re.compile(
     r"^\s*from (?:time|random|secrets|uuid|trio\.to_thread) import|^\s*from os import .*(?:urandom|fsync)"
     r"|^\s*import uuid|\btime\.(?:perf_counter|process_time|thread_time\w*|clock_gettime\w*)\b"
-    r"|\b(?:datetime\.(?:now|utcnow)|date\.today|os\.(?:getrandom|fdatasync)|threading\.Thread)\b|Random\(\)",
+    r"|\b(?:datetime\.(?:now|utcnow)|date\.today|os\.(?:getrandom|fdatasync)|threading\.Thread)\b|Random\(\)"
+    r"|\bread_uptime_ns\b",
     re.MULTILINE,
 )
 PYTHON_EXCEPTIONS: Final = (
     # The simulator replaces these.
     "services/shared/process/stall_detector.py",
     "services/shared/process/wall_clock.py",
+    # This defines `read_uptime_ns`, which the pattern finds wherever it is used.
+    "services/shared/linux/process.py",
     # Neither role uses these in a simulation.
     "services/shared/client/",
-    "services/shared/process/node_usage.py",
+    "services/shared/linux/usage.py",
     "services/shared/profiling/",
     "services/shared/telemetry/",
+)
+LINUX_CALL: Final = re.compile(
+    r"""["']/(?:proc|sys)\b|f"\\0\{|^\s*import ctypes|\bfcntl\.ioctl\b|\btime\.CLOCK_BOOTTIME\b"""
+    r"|\bselect\.(?:epoll|POLLRDHUP)\b|\bos\.(?:sched_\w+|pipe2|memfd_create|eventfd|pidfd_open|getxattr)\b"
+    r"|\bsocket\.(?:TCP_(?:INFO|KEEPIDLE|USER_TIMEOUT)|SO_P(?:EER|ASS)CRED|SCM_CREDENTIALS|SOCK_NONBLOCK|AF_NETLINK)\b",
+    re.MULTILINE,
+)
+LINUX_CALLERS: Final = (
+    "services/shared/linux/",
+    # These read /proc to find out whether a browser is on this host.
+    "services/monitor/console/access/",
+    # This inspects nodes through /proc, also on other hosts.
+    "services/tools/upgrade/",
 )
 
 
@@ -61,6 +77,11 @@ def test_roles_use_only_replaced_functions() -> None:
     forbid(_find_bypasses(PYTHON_BYPASS, sources, "call a function of tests/simulator/host.py through its module"))
 
 
+def test_linux_calls_are_in_one_package() -> None:
+    sources = {path: text(path) for path in paths("services", suffix=".py") if not path.startswith(LINUX_CALLERS)}
+    forbid(_find_bypasses(LINUX_CALL, sources, "move the call to services/shared/linux"))
+
+
 @pytest.mark.parametrize(
     ("pattern", "code", "is_found"),
     [
@@ -70,6 +91,9 @@ def test_roles_use_only_replaced_functions() -> None:
         (PYTHON_BYPASS, "from time import monotonic", True),
         (PYTHON_BYPASS, "random.SystemRandom().random()", True),
         (PYTHON_BYPASS, "time.perf_counter_ns()", False),
+        (LINUX_CALL, 'open(f"/proc/{pid}/stat")', True),
+        (LINUX_CALL, "link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)", True),
+        (LINUX_CALL, "# The monitor reads /proc.", False),
     ],
 )
 def test_rules_find_bypasses(pattern: re.Pattern[str], code: str, is_found: bool) -> None:

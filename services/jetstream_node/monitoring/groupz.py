@@ -18,8 +18,8 @@ from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlock
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine import queries
 from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
+from services.shared.linux.usage import own_usage
 from services.shared.process.batches import for_each_batch
-from services.shared.process.node_usage import own_usage
 from services.shared.system.reports import (
     FINDINGS_MAX,
     ConsumerStatus,

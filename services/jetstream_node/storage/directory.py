@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 from services.shared.files.atomic_write import QUARANTINE
 from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
+from services.shared.linux.mounts import Mount
 
 DIRECTORY: Final = "jetstream"
 STREAMS: Final = "streams"
@@ -20,13 +21,6 @@ LOCK_TIMEOUT_S: Final = 5.0
 """Time to wait for a server that is shutting down to release the lock."""
 TEMPORARY_LOCK_TIMEOUT_S: Final = 0.5
 _STAT_BLOCK_BYTES: Final = 512
-
-
-class Mount(NamedTuple):
-    """A mounted file system. `kind` is the kernel's name for it, such as `ext4` or `fuse.sshfs`."""
-
-    kind: str
-    options: frozenset[str] = frozenset()
 
 
 class _Limit(NamedTuple):
@@ -62,30 +56,6 @@ def describe_limits(mount: Mount) -> str:
         for option in sorted(mount.options & _OPTIONS_WITHOUT_FLUSH)
     ]
     return "; ".join(texts)
-
-
-def parse_mount(*, fdinfo: str, mountinfo: str) -> Mount | None:
-    """Return the mount of an open file, given its `fdinfo` and the process's `mountinfo` from `/proc`."""
-    mount_ids = [line.split()[-1] for line in fdinfo.splitlines() if line.startswith("mnt_id:")]
-    for line in mountinfo.split("\n"):
-        mount, _, file_system = line.partition(" - ")
-        if file_system and mount.partition(" ")[0] in mount_ids:
-            fields = file_system.split(" ")
-            return Mount(fields[0], frozenset(fields[-1].split(",")))
-    return None
-
-
-def read_mount(fd: int) -> Mount | None:
-    """Return the mount of an open file, or None if the kernel does not tell."""
-    try:
-        return parse_mount(fdinfo=_read(f"/proc/self/fdinfo/{fd}"), mountinfo=_read("/proc/self/mountinfo"))
-    except OSError:
-        return None
-
-
-def _read(path: str) -> str:
-    with open(path, encoding="utf-8", errors="replace") as file:
-        return file.read()
 
 
 class LockedDirectory(NamedTuple):

@@ -25,7 +25,7 @@ from services.monitor.web.endpoints import HTTP_REQUESTS
 from services.monitor.web.responses import HttpResponse, render_error
 
 if TYPE_CHECKING:
-    from services.shared.process.node_usage import RoleUsage
+    from services.shared.linux.usage import RoleUsage
 
 NATIVE_VIEWS: Final = (
     "varz",

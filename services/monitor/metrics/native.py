@@ -21,8 +21,8 @@ from services.monitor.metrics.problems import collect_problem_metrics
 from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s
 from services.monitor.metrics.streams import collect_stream_metrics
 from services.shared.config.options.node import METRICS_OBJECTS_MAX
+from services.shared.linux.usage import RoleUsage
 from services.shared.problems.harm_checks import NodeReports, check_nodes
-from services.shared.process.node_usage import RoleUsage
 from services.shared.system.reports import JetStreamReport, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
 

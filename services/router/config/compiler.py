@@ -323,7 +323,7 @@ def listener_urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
     addresses: list[str] = []
     if host in WILDCARDS and not advertise:
         # Lazy import: only needed when bound to a wildcard address.
-        from services.shared.net.interfaces import local_hosts
+        from services.shared.linux.interfaces import local_hosts
 
         addresses = local_hosts()
     return local_urls(host=host or "0.0.0.0", port=port, advertise=advertise, interface_addresses=addresses)

@@ -18,8 +18,8 @@ from services.router.lifecycle.reload import Reloader
 from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
 from services.shared.config.options.node import Options
 from services.shared.engine.limits import engine_limits
+from services.shared.linux.process import memory_bytes
 from services.shared.process.batches import run_steps
-from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import (
     RolePlan,
 )

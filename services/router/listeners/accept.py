@@ -15,8 +15,8 @@ from typing import Final
 import trio
 from msgspec import Struct
 
+from services.shared.linux.sockets import has_hung_up, input_age_s
 from services.shared.net.handshake_batches import handshake_batches
-from services.shared.net.handshake_socket import has_hung_up, input_age_s
 from services.shared.net.password_checks import password_checks
 from services.shared.net.tls import HANDSHAKE_RECORD
 from services.shared.net.turns import LATE_S, LoginQueue

@@ -32,7 +32,8 @@ from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.views import SubscriptionView
 from services.shared.identity.permissions import Permissions
-from services.shared.process.node_usage import ProcessUsage, core_count, usable_cores
+from services.shared.linux.process import usable_cores
+from services.shared.linux.usage import ProcessUsage, core_count
 from services.shared.process.role_plan import RolePlan
 from services.shared.process.steps import Steps
 from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options

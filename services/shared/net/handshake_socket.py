@@ -5,14 +5,14 @@ from __future__ import annotations
 import errno
 import math
 import os
-import select
 import socket
-import struct
 from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Final, TypeAlias
 
 import trio
+
+from services.shared.linux.sockets import has_hung_up, input_age_s
 
 Connection: TypeAlias = socket.socket | trio.socket.SocketType
 
@@ -20,28 +20,6 @@ EXCUSED_WAITS_MAX: Final = 16
 """After this many waits a limit counts all time, so that a peer cannot stop it by keeping this side busy."""
 _NOTICEABLE_S: Final = 0.01
 """The kernel's clock for TCP can be this coarse."""
-_LAST_INPUT_FIELD: Final = struct.Struct("52xI")
-"""`tcpi_last_data_recv` in Linux's `struct tcp_info`, in milliseconds."""
-
-
-def read_tcp_info(connection: Connection, field: struct.Struct) -> int:
-    """Return one field of the kernel's `struct tcp_info`, or zero if the kernel does not measure this socket."""
-    try:
-        return int(field.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, field.size))[0])
-    except (OSError, struct.error):
-        return 0
-
-
-def input_age_s(connection: Connection) -> float:
-    """Return the time since the kernel received the peer's last data or, before that, its connection."""
-    return read_tcp_info(connection, _LAST_INPUT_FIELD) / 1e3
-
-
-def has_hung_up(connection: Connection) -> bool:
-    """Return whether the peer has closed its side, even if unread input precedes that."""
-    poll = select.poll()
-    poll.register(connection, select.POLLRDHUP)
-    return bool(poll.poll(0))
 
 
 class TimeLimit:

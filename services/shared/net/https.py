@@ -6,7 +6,6 @@ first supported one is used.
 
 from __future__ import annotations
 
-import os
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
@@ -14,6 +13,7 @@ from typing import Final
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.pem import CERTIFICATE, PemBlock
+from services.shared.linux.process import create_key_file, format_descriptor_path
 from services.shared.net.tls_files import CertificatePair, load_pairs, load_roots
 
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -29,7 +29,6 @@ _SUITES: Final = {
 _CURVES: Final = {"CurveP256": "prime256v1", "CurveP384": "secp384r1", "CurveP521": "secp521r1"}
 """Curves that have different names in OpenSSL."""
 _WEAK_CHAIN_ERRORS: Final = ("CA_MD_TOO_WEAK", "CA_KEY_TOO_SMALL")
-_MFD_CLOEXEC: Final = 1
 
 
 def build_tls_context(options: TlsOptions) -> ssl.SSLContext:
@@ -109,10 +108,10 @@ def _build(protocol: int, options: TlsOptions) -> ssl.SSLContext:
 
 def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
     # `ssl` loads keys only from a path, and only in strict PEM. A file in memory keeps the key off the disk.
-    with open(_create_memory_file(), "wb", buffering=0) as file:
+    with open(create_key_file(), "wb", buffering=0) as file:
         file.write(b"".join(PemBlock(kind=CERTIFICATE, der=der).encode() for der in pair.chain))
         file.write(pair.key_block.encode())
-        path = f"/proc/self/fd/{file.fileno()}"
+        path = format_descriptor_path(file.fileno())
         try:
             context.load_cert_chain(path)
         except ssl.SSLError as error:
@@ -122,17 +121,6 @@ def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
             suites = [suite["name"] for suite in context.get_ciphers()]
             context.set_ciphers(":".join(("@SECLEVEL=0", *suites)))
             context.load_cert_chain(path)
-
-
-def _create_memory_file() -> int:
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create("tls")
-    import ctypes  # lazy: only needed on a Python that was built for an old C library, as conda-forge's are
-
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"tls", _MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), "cannot create a file in memory for the TLS key")
-    return descriptor
 
 
 def _choose_suites(context: ssl.SSLContext, suites: Sequence[str]) -> None:

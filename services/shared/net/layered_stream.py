@@ -6,7 +6,6 @@ releases the socket and sessions for the engine. The caller handles negotiation,
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from typing import Final
 
@@ -14,21 +13,20 @@ import trio
 
 from services.shared.engine.layers import Layers
 from services.shared.engine.native import S2Error, S2Session, TlsError, TlsSession, WebsocketError, WebsocketSession
-from services.shared.net.handshake_socket import Connection, HandshakeSocket, TimeLimit, read_tcp_info
+from services.shared.linux.sockets import read_rtt_s
+from services.shared.net.handshake_socket import Connection, HandshakeSocket, TimeLimit
 from services.shared.net.tls import ByteStream, SecureStream, send_all, tls_handshake
 
 ROUND_TRIPS: Final = 3
 """A TLS 1.2 handshake takes two round trips, and a lost packet takes another."""
 ALLOWANCE_MAX_S: Final = 15.0
 """The peer can make its round trip as long as it likes."""
-_RTT_FIELD: Final = struct.Struct("68xI")
-"""`tcpi_rtt` in Linux's `struct tcp_info`, in microseconds."""
 READ_BYTES: Final = 64 << 10
 
 
 def allowance_s(connection: Connection, *, observed_s: float = 0.0) -> float:
     """Return the time to add to a deadline. `observed_s` is a delay that the kernel may not see, as behind a proxy."""
-    rtt_s = read_tcp_info(connection, _RTT_FIELD) / 1e6
+    rtt_s = read_rtt_s(connection)
     return min(ROUND_TRIPS * max(rtt_s, observed_s), ALLOWANCE_MAX_S)
 
 

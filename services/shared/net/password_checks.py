@@ -13,8 +13,8 @@ from typing import Final
 import trio
 
 from services.shared.identity.passwords import matches_bcrypt, matches_plain
+from services.shared.linux.process import cpu_limit
 from services.shared.net.turns import LATE_S, Turns
-from services.shared.process.resource_limits import cpu_limit
 
 BACKLOG_MAX: Final = 4
 """Number of passwords that wait for each thread, above which listeners slow down."""

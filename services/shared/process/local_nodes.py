@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from services.shared.linux.process_table import list_open_files, list_private_roots
 from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey, is_listening
 from services.shared.process.readiness import LINK, LINKED_PREFIX, SHARED_MEMORY_DIR, is_locked, is_run_dir
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
@@ -47,7 +48,7 @@ def list_run_dirs(environ: Mapping[str, str]) -> list[str]:
     """Return the run directory of every running node, and that of the container's node if it has one."""
     parents = (os.path.abspath(environ.get("TMPDIR", "/tmp")), SHARED_MEMORY_DIR)
     paths: dict[tuple[int, int], str] = {}
-    for root in ("", *_list_private_roots()):
+    for root in ("", *list_private_roots((PRODUCT, SERVER_PROGRAM))):
         for found in (path for parent in parents for path in list_temp_run_dirs(root + parent)):
             with suppress(OSError):  # the node has just stopped
                 path = root + os.readlink(os.path.join(found, LINK)) if is_linked(found) else found
@@ -56,25 +57,6 @@ def list_run_dirs(environ: Mapping[str, str]) -> list[str]:
     if (data_dir := environ.get(DATA_DIR_VARIABLE)) and not paths and os.path.isdir(f"{data_dir}/run"):
         return [os.path.realpath(f"{data_dir}/run")]
     return list(paths.values())
-
-
-def _list_private_roots() -> list[str]:
-    """Return the root directories of the nodes that differ from this process only in their mount namespace.
-
-    systemd's `PrivateTmp` gives a unit such a namespace. Only its user and root can look into it. A container has its
-    own process IDs even on the host's network, and is left out.
-    """
-    roots: dict[str, str] = {}
-    for proc in glob.glob("/proc/[0-9]*"):
-        with suppress(OSError), open(f"{proc}/comm", "rb") as file:  # another user's process, or one that has exited
-            is_node = os.fsdecode(file.read()).strip() in (PRODUCT, SERVER_PROGRAM)
-            if is_node and _shares(proc, "net") and _shares(proc, "pid") and not _shares(proc, "mnt"):
-                roots.setdefault(os.readlink(f"{proc}/ns/mnt"), f"{proc}/root")
-    return list(roots.values())
-
-
-def _shares(proc: str, namespace: str) -> bool:
-    return os.readlink(f"{proc}/ns/{namespace}") == os.readlink(f"/proc/self/ns/{namespace}")
 
 
 def _shorten(path: str, root: str) -> str:
@@ -86,7 +68,8 @@ def _shorten(path: str, root: str) -> str:
 def find_local_nodes(environ: Mapping[str, str]) -> list[LocalNode]:
     """Return the nodes whose maintenance socket this process can use. NODE_VARIABLE narrows them down."""
     wanted = environ.get(NODE_VARIABLE, "")
-    if wanted.isdecimal() and (node := _group_keys(_read_keys(_list_open_keys(wanted)))):
+    # A supervisor keeps its key file open.
+    if wanted.isdecimal() and (node := _group_keys(_read_keys(list_open_files(wanted, suffix=KEY_SUFFIX)))):
         return [node]
     found = (_group_keys(read_keys(path)) for path in list_run_dirs(environ))
     return [node for node in found if node is not None and wanted in ("", ONLY_NODE, node.router.server_name)]
@@ -102,15 +85,6 @@ def find_monitor_token(keys: Iterable[MaintenanceKey], url: str) -> str:
     return next(
         (key.monitor_token for key in keys if key.monitor_url and f"{url}/".startswith(f"{key.monitor_url}/")), ""
     )
-
-
-def _list_open_keys(pid: str) -> list[str]:
-    """A supervisor keeps its key file open, which makes it readable even in a private /tmp."""
-    paths = []
-    for link in glob.glob(f"/proc/{pid}/fd/*"):
-        with suppress(OSError):
-            paths += [link] * os.readlink(link).endswith(KEY_SUFFIX)
-    return paths
 
 
 def _read_keys(paths: Iterable[str]) -> list[MaintenanceKey]:

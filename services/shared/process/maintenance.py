@@ -11,6 +11,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from services.shared.linux.sockets import format_abstract_address
+
 KEY_SUFFIX: Final = ".maintenance"
 LINK_ROLE: Final = "maintenance"
 """The role name under which the router knows a tool's connection."""
@@ -45,7 +47,7 @@ def open_request(key: MaintenanceKey, request: Request) -> socket.socket:
     with theirs, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
         try:
             channel.setblocking(False)
-            channel.connect(f"\0{key.address}")
+            channel.connect(format_abstract_address(key.address))
             socket.send_fds(channel, [f"{key.token} {request}".encode()], [theirs.fileno()])
         except OSError:
             ours.close()
@@ -56,4 +58,4 @@ def open_request(key: MaintenanceKey, request: Request) -> socket.socket:
 def is_listening(key: MaintenanceKey) -> bool:
     """Return whether the supervisor that wrote the key runs in this network namespace."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
-        return channel.connect_ex(f"\0{key.address}") == 0
+        return channel.connect_ex(format_abstract_address(key.address)) == 0

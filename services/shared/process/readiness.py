@@ -21,6 +21,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from services.shared.linux.process import read_pid_namespace
+
 SUPERVISOR: Final = "supervisor"
 _TEMPORARY_PREFIX: Final = "natsfleet-"
 LINKED_PREFIX: Final = "natsfleet-linked-"
@@ -138,7 +140,7 @@ class RunDir:
             "pid": record.pid,
             "ports": dict(record.ports),
             "since": record.since,
-            "pid_namespace": _read_pid_namespace(),
+            "pid_namespace": read_pid_namespace(),
         }
         if record.roles:
             fields["roles"] = list(record.roles)
@@ -206,7 +208,7 @@ class RunDir:
 
 def is_running(record: ReadinessRecord, *, run_dir: str) -> bool:
     """Return whether a record's process runs. For one in another container, the record's lock tells."""
-    if record.pid_namespace in (0, _read_pid_namespace()):
+    if record.pid_namespace in (0, read_pid_namespace()):
         return is_alive(record.pid)
     return _is_held(os.path.join(run_dir, f"{record.role}.json"))
 
@@ -218,13 +220,6 @@ def _is_held(path: str) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
-
-
-def _read_pid_namespace() -> int:
-    try:
-        return os.stat("/proc/self/ns/pid").st_ino
-    except OSError:
-        return 0
 
 
 def is_alive(pid: int) -> bool:

@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import Final
 
+from services.shared.linux.process import open_pipe
+
 _READ_BYTES: Final = 512
 
 
@@ -17,7 +19,7 @@ class SignalPipe:
     __slots__ = ("_read_fd", "_write_fd")
 
     def __init__(self, signals: Iterable[int]) -> None:
-        self._read_fd, self._write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._read_fd, self._write_fd = open_pipe(is_blocking=False)
         signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)
         for signum in signals:
             signal.signal(signum, _take_no_action)

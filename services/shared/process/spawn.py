@@ -21,6 +21,14 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec import Struct
 
+from services.shared.linux.process import (
+    ParentGoneError,
+    find_descriptor_bound,
+    open_pipe,
+    set_arguments,
+    set_parent_death_signal,
+    set_process_name,
+)
 from services.shared.process import garbage
 
 if TYPE_CHECKING:
@@ -63,7 +71,7 @@ def fork_role(*, module: str, comm: str, title: str) -> ForkedRole:
     parent = os.getpid()
     fill_standard_descriptors()
     parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    output, child_output = os.pipe2(os.O_CLOEXEC)
+    output, child_output = open_pipe(is_blocking=True)
     gc.freeze()  # Keeps the collector from dirtying copy-on-write pages.
     flush_output()
     pid = os.fork()
@@ -110,8 +118,6 @@ def _child_main(module: str, *, comm: str, title: str, control: int, output: int
 
 
 def _exit_with_parent(parent: int) -> None:
-    from services.shared.process.parent_death import ParentGoneError, set_parent_death_signal
-
     try:
         set_parent_death_signal(signal.SIGKILL, parent=parent)
     except ParentGoneError as error:
@@ -135,8 +141,6 @@ def _reset_signals_and_fds(*, control: int, output: int) -> None:
 
 
 def _set_title(comm: str, title: str) -> None:
-    from services.shared.process.title import set_arguments, set_process_name
-
     set_process_name(comm)
     set_arguments([title])
 
@@ -148,14 +152,7 @@ def close_fds_except(kept: set[int]) -> None:
         if fd >= first:
             os.closerange(first, fd)
             first = fd + 1
-    os.closerange(first, _descriptors_max())
-
-
-def _descriptors_max() -> int:
-    try:
-        return max(int(name) for name in os.listdir("/proc/self/fd")) + 1
-    except (OSError, ValueError):
-        return 65_536
+    os.closerange(first, find_descriptor_bound())
 
 
 def _import_run(module: str) -> Callable[[RolePlan], int]:

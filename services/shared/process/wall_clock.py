@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from services.shared.linux.process import read_uptime_ns
+
 SKEW_NS: Final = 5_000_000_000
 """A smaller difference between two clocks is not a step."""
 STEP_MEMORY_NS: Final = 3600 * 1_000_000_000
@@ -65,5 +67,5 @@ class WallClock:
         self.on_step(to_ns - from_ns)
 
 
-WALL_CLOCK: Final = WallClock(wall_ns=time.time_ns, uptime_ns=lambda: time.clock_gettime_ns(time.CLOCK_BOOTTIME))
+WALL_CLOCK: Final = WallClock(wall_ns=time.time_ns, uptime_ns=read_uptime_ns)
 """The clock of this process."""

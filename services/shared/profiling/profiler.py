@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import sys
@@ -18,6 +17,7 @@ import trio
 
 from services.shared.engine.native import Profile as NativeSampler
 from services.shared.engine.native import profile_tick
+from services.shared.linux.usage import count_threads, read_memory_map
 from services.shared.profiling.merged_stacks import format_threads, merge_samples
 from services.shared.profiling.pprof import Function, Location, Profile, Sample, ValueType, encode_pprof
 
@@ -139,7 +139,7 @@ class Profiler:
         started_ns = time.time_ns()
         sampler = _open(once=True)
         with trio.move_on_after(STACK_DUMP_TIMEOUT_S):  # Threads blocked in the kernel may not respond.
-            while await trio.to_thread.run_sync(sampler.collect) < len(os.listdir("/proc/self/task")):
+            while await trio.to_thread.run_sync(sampler.collect) < count_threads():
                 await trio.sleep(STACK_DUMP_TIMEOUT_S / 10)
         rows, locations = await trio.to_thread.run_sync(sampler.close)
         if as_text:
@@ -191,5 +191,4 @@ def _line(frame: tracemalloc.Frame) -> Location:
 
 
 def _sample_resident_memory() -> list[Sample]:
-    with open("/proc/self/smaps", encoding="utf-8", errors="replace") as lines:
-        return memory_samples(lines)
+    return memory_samples(read_memory_map())

@@ -13,7 +13,6 @@ import hmac
 import os
 import socket
 import stat
-import struct
 import time
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -21,6 +20,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from services.shared.config.options.node import LinkAddress, Options
+from services.shared.linux.sockets import enable_keepalive, format_abstract_address, read_peer_uid
 from services.shared.net.listeners import ListenError, open_listener
 from services.shared.process.role_plan import Identity
 from services.shared.role_link.fd_passing import enlarge_send_buffer
@@ -31,8 +31,6 @@ TIMEOUT_S: Final = 3.0
 _LINE_BYTES_MAX: Final = 4096
 _KEEPALIVE_S: Final = 2
 _KEEPALIVE_PROBES: Final = 4
-_PEER_CREDENTIALS: Final = struct.Struct("iII")
-"""pid, uid, gid."""
 
 Line = TypeVar("Line")
 
@@ -106,7 +104,7 @@ def _remove_stale(address: LinkAddress) -> None:
 
 
 def _unix_name(address: LinkAddress) -> str:
-    return f"\0{address.path[1:]}" if address.path.startswith("@") else address.path
+    return format_abstract_address(address.path[1:]) if address.path.startswith("@") else address.path
 
 
 def connect(address: LinkAddress) -> socket.socket:
@@ -168,8 +166,8 @@ def _check_proof(link: socket.socket, *, token: str, provided: str, expected: st
         return "the router and the role have different values for role_link.token"
     if token:
         return ""
-    _, uid, _ = _PEER_CREDENTIALS.unpack(link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size))
-    return "" if uid == os.geteuid() else "the router and the role run as different users; set role_link.token"
+    is_same_user = read_peer_uid(link) == os.geteuid()
+    return "" if is_same_user else "the router and the role run as different users; set role_link.token"
 
 
 def _prepare(link: socket.socket) -> None:
@@ -178,10 +176,7 @@ def _prepare(link: socket.socket) -> None:
         enlarge_send_buffer(link)
         return
     # Role links have no pings, so that a busy or stopped role stays connected. TCP keepalive detects dead hosts.
-    link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_S)
-    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_S)
-    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, (_KEEPALIVE_PROBES + 1) * _KEEPALIVE_S * 1000)
+    enable_keepalive(link, interval_s=_KEEPALIVE_S, probes=_KEEPALIVE_PROBES)
 
 
 def _write(link: socket.socket, line: msgspec.Struct) -> None:

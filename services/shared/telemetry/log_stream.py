@@ -14,6 +14,7 @@ import time
 from collections import deque
 from typing import Final
 
+from services.shared.linux.process import format_descriptor_path
 from services.shared.telemetry.log import (
     SUPERVISOR,
     Level,
@@ -134,7 +135,7 @@ class LogStream:
 
     def _reopen(self, fd: int) -> None:
         try:
-            self._fd = os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
+            self._fd = os.open(format_descriptor_path(fd), os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
             self._owned = True
         except OSError:
             self._fd = fd

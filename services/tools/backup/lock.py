@@ -11,15 +11,14 @@ import re
 import secrets
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from services.shared.client.errors import CommandError
+from services.shared.linux.process import find_pid_space, read_uptime_ns
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.backup.manifest import printable
 from services.tools.backup.storage import Storage
@@ -40,13 +39,6 @@ class _Holder(msgspec.Struct, frozen=True):
     pid_space: str = ""
 
 
-def _find_pid_space() -> str:
-    try:
-        return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()} {os.readlink('/proc/self/ns/pid')}"
-    except OSError:
-        return ""
-
-
 def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
@@ -58,7 +50,7 @@ def _is_running(pid: int) -> bool:
 
 
 def _now_s() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)  # it goes on while the machine is suspended
+    return read_uptime_ns() / 1e9
 
 
 class Lock:
@@ -67,7 +59,7 @@ class Lock:
     def __init__(self, storage: Storage, *, command: str) -> None:
         self._storage = storage
         self._name = f"locks/{secrets.token_hex(16)}"
-        self._holder = _Holder(command, socket.gethostname(), os.getpid(), _find_pid_space())
+        self._holder = _Holder(command, socket.gethostname(), os.getpid(), find_pid_space())
         self._renewed_s = 0.0
         self.taken_s = 0.0
         """When the lock was taken, in Unix time by the clock of the storage."""

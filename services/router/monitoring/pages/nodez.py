@@ -16,8 +16,8 @@ from services.shared.config.tls_blocks import list_tls_blocks
 from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
+from services.shared.linux.usage import boot_time_s, can_open_file, node_usage
 from services.shared.net.tls_files import read_file
-from services.shared.process.node_usage import boot_time_s, can_open_file, node_usage
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.harms import merge_harms
 from services.shared.system.reports import FINDINGS_MAX, Enrolment, Expiry, LimitUse, Process, RouterReport

@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families as read_plai
 from services.monitor.metrics import exposition, native
 from services.monitor.metrics.exporter import ExporterMetrics
 from services.shared.config.options.node import METRICS_OBJECTS_MAX
-from services.shared.process.node_usage import RoleUsage
+from services.shared.linux.usage import RoleUsage
 from tests.kit.recorded_pages import load_recorded_page
 
 Values = dict[tuple[str, tuple[tuple[str, str], ...]], float]

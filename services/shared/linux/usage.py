@@ -1,10 +1,11 @@
-"""Memory, CPU and descriptor usage of a node's processes. Linux only."""
+"""Memory, CPU and descriptor usage of a node's processes."""
 
 from __future__ import annotations
 
 import errno
 import os
 import time
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
@@ -48,11 +49,6 @@ class ProcessUsage:
 
 def core_count() -> int:
     return os.cpu_count() or 1
-
-
-def usable_cores() -> int:
-    """Return the number of cores in this process's affinity mask."""
-    return len(os.sched_getaffinity(0))
 
 
 class RoleUsage(Struct, frozen=True, kw_only=True):
@@ -120,3 +116,14 @@ def _usage(pid: int, *, booted_s: float) -> RoleUsage | None:
         open_fds=open_fds,
         started_s=booted_s + int(fields[_START_TICKS]) / ticks_per_s,
     )
+
+
+def count_threads() -> int:
+    """Return the number of this process's threads, including those that Python does not know."""
+    return len(os.listdir("/proc/self/task"))
+
+
+def read_memory_map() -> Iterator[str]:
+    """Yield the lines of this process's `smaps`; see proc(5)."""
+    with open("/proc/self/smaps", encoding="utf-8", errors="replace") as lines:
+        yield from lines

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.process.resource_limits import cpu_limit, memory_bytes
+from services.shared.linux.process import cpu_limit, memory_bytes
 
 
 @pytest.mark.parametrize(

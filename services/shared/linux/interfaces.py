@@ -1,4 +1,4 @@
-"""The addresses of this machine's network interfaces, in the kernel's order. Linux only."""
+"""The addresses of this machine's network interfaces, in the kernel's order."""
 
 from __future__ import annotations
 
