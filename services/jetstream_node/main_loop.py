@@ -21,8 +21,7 @@ from services.jetstream_node.wiring import build_api, build_core, build_monitori
 from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import restricted_accounts, system_account
 from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.engine.events import (
     ConnectionClosed,
     Delivery,

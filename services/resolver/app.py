@@ -9,8 +9,7 @@ import trio
 
 from services.resolver.server import Resolver
 from services.resolver.store import ClaimsStore
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
 from services.shared.process.control import ControlChannel, Failed, create_logger
 from services.shared.process.role_plan import RolePlan

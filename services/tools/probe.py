@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
-from services.shared.files.text import decode_trimmed_lines
 from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
+from services.shared.wire.text_files import decode_trimmed_lines
 
 TIMEOUT_S: Final = 12.0
 DEFAULT_URL: Final = "http://127.0.0.1:8222"

@@ -18,7 +18,8 @@ import pytest
 from services.cli.flags import FLAGS, Run, parse_command_line
 from services.shared.config import options
 from services.shared.config.errors import ValidationError
-from services.shared.config.flags.overrides import FlagOverrides, apply_flags
+from services.shared.config.flags.apply import apply_flags
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.node import Options
 from tests.kit.attribute_reads import find_attribute_reads
 

@@ -23,8 +23,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_account
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
 from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
 from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.engine.native import Mappings
 from services.shared.engine.rules import compile_mappings
 from services.shared.net.listeners import WILDCARDS

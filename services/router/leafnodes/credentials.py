@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from services.router.leafnodes.protocol import ConnectCredentials
 from services.shared.config.urls import LeafUrl
-from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.nkeys import find_decorated, public_key, sign
 from services.shared.telemetry.redaction import repr_without
+from services.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
 
 _SEED: Final = re.compile(r"^\s*(S[OAU][A-Z2-7]+)", re.MULTILINE)
 

@@ -18,16 +18,10 @@ from services.router.monitoring.pages.connz import Clock
 from services.router.monitoring.pages.gatewayz import GatewayzOptions
 from services.router.monitoring.pages.leafz import LeafzOptions
 from services.router.monitoring.pages.listeners import ActiveConfig, gateway_block
-from services.router.monitoring.pages.process import (
-    DisabledJsz,
-    ExpvarzOptions,
-    IpqueueszOptions,
-    Profilez,
-    ProfilezOptions,
-)
+from services.router.monitoring.pages.process import DisabledJsz, ExpvarzOptions, IpqueueszOptions, Profilez
 from services.router.monitoring.pages.routez import RoutezOptions
 from services.router.monitoring.pages.varz import VarzOptions
-from services.router.monitoring.sources import MonitoringSources
+from services.router.monitoring.sources import MonitoringSources, ProfilezOptions
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.views import SubscriptionView

@@ -17,8 +17,7 @@ from services.router.connections.metadata import (
     decode_metadata,
     pending_metadata,
 )
-from services.router.monitoring.pages.process import ProfilezOptions
-from services.router.monitoring.routers.merge import add_counters
+from services.router.monitoring.counters import Counters, add_counters
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import AccountView, ConnectionView, Totals
@@ -26,13 +25,21 @@ from services.shared.process.control import ReloadRejections
 from services.shared.process.steps import Steps, convert_in_steps
 from services.shared.system.jetstream_status import JetStreamSummary
 from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps
-from services.shared.system.requests import Requester
+from services.shared.system.requests import Requester, RequestOptions
+from services.shared.wire.go_json.fields import Duration
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
-    from services.router.monitoring.routers.merge import Counters
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
+
+
+class ProfilezOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "ProfilezEventOptions"
+
+    name: str = ""
+    debug: int = 0
+    duration: Duration = 0
 
 
 class MonitoringSources(Struct, frozen=True, kw_only=True):

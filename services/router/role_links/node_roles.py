@@ -11,8 +11,7 @@ from services.router.lifecycle.shutdown import wait_until
 from services.router.role_links.links import RoleLinks
 from services.router.system.service import SystemService
 from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.control import ControlChannel
 from services.shared.process.role_plan import ROUTER_ROLE, RolePlan

@@ -29,11 +29,10 @@ from services.shared.system.jetstream_status import parse_jetstream_summary
 from services.shared.system.server_info import ServerBlock
 
 if TYPE_CHECKING:
+    from services.router.monitoring.counters import Counters
     from services.router.monitoring.endpoints import RouterEndpoints
-    from services.router.monitoring.pages.process import ProfilezOptions
-    from services.router.monitoring.routers.merge import Counters
     from services.router.monitoring.routers.siblings import Siblings
-    from services.router.monitoring.sources import MonitoringSources
+    from services.router.monitoring.sources import MonitoringSources, ProfilezOptions
     from services.router.system.profile_requests import ProfileRequests
     from services.shared.system.requests import Requester
 
@@ -101,7 +100,7 @@ class Monitoring:
 
     def count_locally(self) -> Counters:
         """Return this router's counters, without those of its siblings."""
-        from services.router.monitoring.routers.merge import Counters
+        from services.router.monitoring.counters import Counters
 
         local = replace(self._sources(), siblings=tuple)
         return Counters.from_engine(

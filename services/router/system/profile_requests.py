@@ -7,7 +7,8 @@ from functools import partial
 
 import trio
 
-from services.router.monitoring.pages.process import Profilez, ProfilezOptions
+from services.router.monitoring.pages.process import Profilez
+from services.router.monitoring.sources import ProfilezOptions
 from services.shared.profiling.profiler import ProfileBusyError, Profiler
 from services.shared.system.requests import Requester
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error

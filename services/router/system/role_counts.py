@@ -8,7 +8,7 @@ from typing import Final
 
 from services.router.system.client import SystemClient
 from services.router.system.harms import RouterHarms
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import needs_resolver_role
 from services.shared.engine.events import Delivery
 from services.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE, RolePlan
 from services.shared.process.stall_detector import StepCount

@@ -16,10 +16,10 @@ from msgspec.structs import asdict, replace
 
 from services.shared.client.errors import CommandError
 from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.files.text import decode_text
 from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.telemetry.redaction import repr_without
+from services.shared.wire.text_files import decode_text
 from services.shared.wire.untrusted_json import decode_json
 
 DEFAULT_PORT: Final = 4222

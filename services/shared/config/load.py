@@ -14,7 +14,8 @@ from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
 from services.shared.config.errors import FileError, InvalidOptionsError, ValidationError
-from services.shared.config.flags.overrides import FlagOverrides, apply_flags, flags_for_reload
+from services.shared.config.flags.apply import apply_flags, flags_for_reload
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.node import Options
 from services.shared.config.syntax.includes import ReadFile
 

@@ -6,8 +6,8 @@ import os
 from typing import Final
 
 from services.shared.files.atomic_write import fsync_directory, write_atomically
-from services.shared.files.text import TextEncodingError, decode_text
 from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.wire.text_files import TextEncodingError, decode_text
 
 _SUFFIX: Final = ".jwt"
 _DELETED: Final = ".deleted"

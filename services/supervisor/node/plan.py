@@ -10,8 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
 from services.shared.process.role_plan import (
     ACCOUNT_SERVER_LISTENER,

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 from services.shared.client.errors import CommandError
-from services.shared.files.text import TextEncodingError, decode_text
+from services.shared.wire.text_files import TextEncodingError, decode_text
 from services.tools.backup.manifest import printable
 from services.tools.command import progress
 

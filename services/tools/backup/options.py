@@ -7,8 +7,8 @@ import os
 from pathlib import Path
 
 from services.shared.client.errors import CommandError
-from services.shared.files.text import TextEncodingError, decode_text
 from services.shared.process.command_line import add_json_option
+from services.shared.wire.text_files import TextEncodingError, decode_text
 from services.tools.backup.manifest import Scope
 from services.tools.backup.storage import DirectoryStorage, Storage
 

@@ -16,7 +16,7 @@ from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from services.shared.client.errors import CommandError
-from services.shared.files.text import decode_trimmed_lines
+from services.shared.wire.text_files import decode_trimmed_lines
 from services.tools.backup.aws_settings import AwsSettings, InstanceRole, Keys, Process, WebIdentity, find_settings
 from services.tools.backup.storage import Listed, OutageError
 from services.tools.command import TERMINATING, progress

@@ -16,9 +16,9 @@ from services.shared.client.client import connect
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.settings import ConnectionSettings, add_connection_options, apply_context, read_flags
-from services.shared.files.text import decode_text
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.wire.jetstream_values import is_valid_name
+from services.shared.wire.text_files import decode_text
 from services.shared.wire.untrusted_json import decode_json
 from services.tools.command import lock_state_file, progress, run_command
 from services.tools.migrate import run

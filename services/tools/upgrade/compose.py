@@ -27,12 +27,13 @@ from services.tools.upgrade.deployment import (
     DefinitionChanges,
     Deployment,
     Node,
+    Varz,
     admin_command,
     names_config,
     run,
     try_run,
 )
-from services.tools.upgrade.identity import Varz, mismatch, parse_varz
+from services.tools.upgrade.identity import mismatch, parse_varz
 from services.tools.upgrade.journal import KeptDefinitions
 from services.tools.upgrade.risks import Risk
 

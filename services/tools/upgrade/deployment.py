@@ -7,14 +7,13 @@ import subprocess
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypedDict
 from urllib.parse import urlsplit
 
 from services.shared.client.errors import CommandError
 from services.tools.probe import Response
-from services.tools.upgrade.identity import Varz
 from services.tools.upgrade.journal import KeptDefinitions
-from services.tools.upgrade.risks import Risk
+from services.tools.upgrade.risks import Risk, StorageUse
 
 COMMAND_TIMEOUT_S: Final = 600.0
 CHECK_TIMEOUT_S: Final = 20
@@ -22,6 +21,22 @@ LOCAL_NODE_VARIABLE: Final = "NATSFLEET_LOCAL_NODE"
 """Makes `natsfleet admin` use a node's maintenance socket. Earlier releases ignore it, and use the client port."""
 
 Completed: TypeAlias = subprocess.CompletedProcess[str]
+
+
+class _JetStream(TypedDict, total=False):
+    stats: StorageUse
+
+
+class Varz(TypedDict, total=False):
+    """The fields of `/varz` that identify a server and its monitoring port, and those that a change is checked against."""
+
+    server_id: str
+    server_name: str
+    http_port: int
+    https_port: int
+    http_base_path: str
+    tls_required: bool
+    jetstream: _JetStream
 
 
 class Node(NamedTuple):

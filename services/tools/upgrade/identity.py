@@ -7,32 +7,13 @@ import json
 import re
 import sys
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict
+from typing import Final, NamedTuple
 
 from services.shared.client.errors import CommandError
-from services.tools.upgrade.risks import StorageUse
-
-if TYPE_CHECKING:
-    from services.tools.upgrade.deployment import Node
+from services.tools.upgrade.deployment import Node, Varz
 
 _LISTENING: Final = "0A"
 _WORD_DIGITS: Final = 8
-
-
-class _JetStream(TypedDict, total=False):
-    stats: StorageUse
-
-
-class Varz(TypedDict, total=False):
-    """The fields of `/varz` that identify a server and its monitoring port, and those that a change is checked against."""
-
-    server_id: str
-    server_name: str
-    http_port: int
-    https_port: int
-    http_base_path: str
-    tls_required: bool
-    jetstream: _JetStream
 
 
 class Listener(NamedTuple):

@@ -11,8 +11,8 @@ from services.shared.client.errors import CommandError
 from services.tools.command import progress
 from services.tools.probe import Response, probe
 from services.tools.upgrade.checks import Verdict, parse_verdict
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.identity import Varz, parse_varz
+from services.tools.upgrade.deployment import Deployment, Node, Varz
+from services.tools.upgrade.identity import parse_varz
 
 _ANSWERS: Final = (200, 503)
 _NEEDS_LOGIN: Final = 401

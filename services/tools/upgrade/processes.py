@@ -21,12 +21,13 @@ from services.tools.upgrade.deployment import (
     Completed,
     Deployment,
     Node,
+    Varz,
     admin_command,
     names_config,
     run,
     try_run,
 )
-from services.tools.upgrade.identity import Varz, check_owner, parse_listeners
+from services.tools.upgrade.identity import check_owner, parse_listeners
 from services.tools.upgrade.journal import Keeper, Launch
 
 POLL_S: Final = 0.02

@@ -15,12 +15,13 @@ from services.tools.upgrade.deployment import (
     Completed,
     Deployment,
     Node,
+    Varz,
     admin_command,
     names_config,
     run,
     try_run,
 )
-from services.tools.upgrade.identity import Varz, check_owner, parse_listeners
+from services.tools.upgrade.identity import check_owner, parse_listeners
 
 _RUN_AS_PROCESS: Final = """
 import os, sys

@@ -13,7 +13,6 @@ from services.router.connections.history import sum_login_failures
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.node import Options
 from services.shared.config.tls_blocks import list_tls_blocks
-from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
 from services.shared.linux.usage import boot_time_s, can_open_file, node_usage
@@ -22,6 +21,7 @@ from services.shared.process.role_plan import RolePlan
 from services.shared.system.harms import merge_harms
 from services.shared.system.reports import FINDINGS_MAX, Enrolment, Expiry, LimitUse, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
+from services.shared.wire.text_files import decode_trimmed_lines
 
 
 def visible_servers(sources: MonitoringSources, options: Options, *, cluster: str) -> dict[str, str]:

@@ -7,20 +7,12 @@ from typing import Final
 
 from msgspec import Struct
 
+from services.router.monitoring.sources import ProfilezOptions
 from services.shared.engine.views import Totals
 from services.shared.system.jetstream_status import NodeConfig, UsageStats
 from services.shared.system.requests import RequestOptions
-from services.shared.wire.go_json.fields import Duration
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
-
-
-class ProfilezOptions(RequestOptions, frozen=True, kw_only=True):
-    go_type = "ProfilezEventOptions"
-
-    name: str = ""
-    debug: int = 0
-    duration: Duration = 0
 
 
 class IpqueueszOptions(RequestOptions, frozen=True, kw_only=True):

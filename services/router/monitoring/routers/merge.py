@@ -1,27 +1,21 @@
-"""Merge the counters of a node's routers, and their responses to `MERGED_ENDPOINTS`."""
+"""Merge the responses of a node's routers to `MERGED_ENDPOINTS`."""
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeAlias
 
-import msgspec
-from msgspec import Struct
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from services.router.monitoring.explain import delivery
 from services.router.monitoring.pages import connz, subsz
 from services.shared.config.units import parse_duration_ns
-from services.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
-from services.shared.system.reports import Harm, LoginFailures
 from services.shared.system.requests import OptionsError, parse_request_options
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json
 
-T = TypeVar("T")
 _PageOptions: TypeAlias = connz.ConnzOptions | subsz.SubszOptions
 _LISTS: Final[Mapping[str, type[_PageOptions]]] = {
     "CONNZ": connz.ConnzOptions,
@@ -31,65 +25,6 @@ _LISTS: Final[Mapping[str, type[_PageOptions]]] = {
 }
 MERGED_ENDPOINTS: Final = frozenset((*_LISTS, "KICK", "LDM", "WHYDELIVERY"))
 """The endpoints that every router must answer. For the others, adding up counters is enough."""
-
-
-def add_counters(left: T, right: T) -> T:
-    """Add two numbers, or two structs or tuples of them field by field."""
-    if isinstance(left, Struct) and isinstance(right, Struct):
-        return type(left)(*map(add_counters, astuple(left), astuple(right)))
-    if isinstance(left, tuple) and isinstance(right, tuple):
-        return cast("T", tuple(map(add_counters, left, right)))
-    return cast("T", operator.add(left, right))
-
-
-class AccountCounters(msgspec.Struct, array_like=True):
-    """One router's client counters for one account."""
-
-    connections: int
-    traffic: Traffic
-    slow_consumers: int
-    servers: ServerTraffic = ServerTraffic()
-    rate_wait_ns: int = 0
-
-
-class Counters(msgspec.Struct):
-    """One router's counters. `accounts` is keyed by name and omits unused accounts."""
-
-    totals: Totals = Totals()
-    accounts: dict[str, AccountCounters] = {}
-    logins: LoginFailures = LoginFailures()
-    harms: list[Harm] = []
-
-    @classmethod
-    def from_engine(
-        cls, totals: Totals, accounts: Iterable[tuple[str, AccountView]], logins: LoginFailures, harms: list[Harm]
-    ) -> Counters:
-        """Build the counters from the engine's totals and account views."""
-        return cls(
-            logins=logins,
-            harms=harms,
-            totals=replace(totals, subs=0),  # Each router already counts the others' interest among its subscriptions.
-            accounts={
-                name: AccountCounters(
-                    view.connections, view.traffic, view.slow_consumers, view.servers, view.rate_wait_ns
-                )
-                for name, view in accounts
-                if view.connections or view.traffic != Traffic()
-            },
-        )
-
-    def add_to(self, name: str, view: AccountView) -> AccountView:
-        """Return the account view with these counters added."""
-        if (extra := self.accounts.get(name)) is None:
-            return view
-        return replace(
-            view,
-            connections=view.connections + extra.connections,
-            traffic=add_counters(view.traffic, extra.traffic),
-            slow_consumers=view.slow_consumers + extra.slow_consumers,
-            servers=add_counters(view.servers, extra.servers),
-            rate_wait_ns=view.rate_wait_ns + extra.rate_wait_ns,
-        )
 
 
 class _SortOrder(NamedTuple):

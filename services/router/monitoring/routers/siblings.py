@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from services.router.connections.counts import Count
-from services.router.monitoring.routers.merge import Counters
+from services.router.monitoring.counters import Counters
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.engine.native import ForwardingEngine
 from services.shared.net.replies import PendingRequests

@@ -256,3 +256,9 @@ class Options(Struct, frozen=True, kw_only=True):
     config_digest: str = ""
 
     __repr__ = repr_without("default_sentinel")
+
+
+def needs_resolver_role(options: Options) -> bool:
+    """Return whether accounts can change at runtime. The memory resolver takes updates in the system account."""
+    operators = options.operators
+    return operators.has_dynamic_resolver or (operators.enabled and bool(options.system_account))

@@ -8,7 +8,6 @@ from msgspec import Struct
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.options.node import Options
     from services.shared.config.options.tls import TlsOptions
 
 
@@ -83,9 +82,3 @@ class OperatorOptions(Struct, frozen=True, kw_only=True):
     def enabled(self) -> bool:
         """Whether the node runs in operator mode."""
         return bool(self.issuers)
-
-
-def needs_resolver_role(options: Options) -> bool:
-    """Return whether accounts can change at runtime. The memory resolver takes updates in the system account."""
-    operators = options.operators
-    return operators.has_dynamic_resolver or (operators.enabled and bool(options.system_account))

@@ -26,12 +26,12 @@ from services.shared.config.schema.rules import (
     warn_replaced,
 )
 from services.shared.config.syntax.values import Value
-from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError, ClaimsRuleError
 from services.shared.identity.jwt_validation import Claims, extract_jwt, get_claim, get_strings, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.quote import quote
+from services.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
 
 DEFAULT_CACHE_LIMIT: Final = 1000
 MEMORY: Final = "MEMORY"

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from services.shared.config.errors import FileError, ValidationError
-from services.shared.config.flags.overrides import KEPT_ON_RELOAD, FlagOverrides, flags_for_reload
+from services.shared.config.flags.apply import KEPT_ON_RELOAD, flags_for_reload
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsCertificate

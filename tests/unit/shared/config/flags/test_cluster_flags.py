@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from services.shared.config.errors import ValidationError
-from services.shared.config.flags.overrides import FlagOverrides, apply_flags
+from services.shared.config.flags.apply import apply_flags
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 
