@@ -20,6 +20,7 @@ from services.shared.system.enrolment import SiteRecord
 from services.shared.telemetry.log import Logger
 from services.shared.wire.edge import RECORDS_PREFIX
 from services.shared.wire.jetstream_errors import ErrorCode
+from tests.kit.eventually import pace
 
 EVENTS = StreamDeclaration(account="", name="EVENTS", is_bucket=False, fields=(), origin="")
 EDGE = EdgeOptions(streams=(SiteStream(EVENTS, EVENTS, ""),))
@@ -78,8 +79,7 @@ async def running_hub(monkeypatch: pytest.MonkeyPatch, *sites: str) -> AsyncIter
 
 
 async def pass_several_checks() -> None:
-    with trio.move_on_after(SEVERAL_CHECKS_S):
-        await trio.Event().wait()
+    await pace(SEVERAL_CHECKS_S, why="the tasks must repeat several times, on a virtual clock")
 
 
 @pytest.mark.parametrize(
