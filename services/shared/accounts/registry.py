@@ -67,10 +67,6 @@ class AccountNumbers:
     def name(self, number: int) -> str:
         return self._names[number]
 
-    def names(self) -> tuple[str, ...]:
-        """Return all names, indexed by number."""
-        return tuple(self._names)
-
 
 def restricted_accounts(options: Options) -> frozenset[str]:
     """Return the known accounts that are listed in `fleet { restrict_reads }` or have the tag."""

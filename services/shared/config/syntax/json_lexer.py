@@ -15,7 +15,6 @@ from services.shared.config.syntax.scalars import read_scalar
 from services.shared.config.syntax.values import NESTING_MAX
 from services.shared.config.units import INT64_MAX
 
-_SPACES = re.compile(r"[ \t\r\n]*")
 _COLON = re.compile(r"[ \t\r\n]*:")
 _STRING: Final = r'"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+"'
 # Python's encoder writes NaN and Infinity, which are recognized here in order to be rejected by name.
