@@ -23,8 +23,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_account
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
 from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
 from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import needs_resolver_role
+from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.engine.native import Mappings
 from services.shared.engine.rules import compile_mappings
 from services.shared.net.listeners import WILDCARDS
@@ -325,7 +324,7 @@ def listener_urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
     addresses: list[str] = []
     if host in WILDCARDS and not advertise:
         # Lazy import: only needed when bound to a wildcard address.
-        from services.shared.net.interfaces import local_hosts
+        from services.shared.linux.interfaces import local_hosts
 
         addresses = local_hosts()
     return local_urls(host=host or "0.0.0.0", port=port, advertise=advertise, interface_addresses=addresses)
