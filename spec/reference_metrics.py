@@ -10,7 +10,7 @@ from prometheus_client.metrics_core import Metric
 from reference_tables import render_table
 
 from services.monitor.metrics.native import collect_metrics
-from services.shared.process.node_usage import RoleUsage
+from services.shared.linux.usage import RoleUsage
 
 SAMPLE = Path("spec/metrics_sample.json")
 """The monitoring responses of a node that has a series of every metric, with every label."""

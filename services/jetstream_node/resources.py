@@ -48,7 +48,10 @@ _BACKLOG_MESSAGES_MIN: Final = 4
 DEFAULT_LIMIT_FRACTION: Final = 0.75
 """Fraction of memory and disk that streams may use if no limit is configured."""
 AUTOMATIC_WORKERS_MAX: Final = 8
-"""With more stream workers, the first worker and the router's forwarding thread are the limit (ADR-0060)."""
+"""With more stream workers, the first worker and the router's forwarding thread are the limit.
+
+See `docs/design/scheduler.md#several-workers`.
+"""
 
 
 class MemoryBudget(NamedTuple):

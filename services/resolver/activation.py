@@ -1,4 +1,4 @@
-"""Activate account JWTs in all roles of the node (ADR-0026).
+"""Activate account JWTs in all roles of the node (`docs/design/identity.md#reloads`).
 
 Updates that arrive during an activation are batched into the next one.
 """

@@ -1,4 +1,7 @@
-"""Decide which accounts to activate, and fetch their JWTs if they are not stored (ADR-0026)."""
+"""Decide which accounts to activate, and fetch their JWTs if they are not stored.
+
+See `docs/design/identity.md#loading-accounts`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """First stage of router startup: build the engine and the CONNECT handler without an event loop.
 
 The engine can then send INFO to clients while Python imports the rest, which more than halves the time to first INFO
-(ADR-0003).
+(`docs/design/messages.md#connections`).
 """
 
 from __future__ import annotations

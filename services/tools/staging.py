@@ -1,4 +1,7 @@
-"""The client's side of staged streams, for `natsfleet restore` and `natsfleet migrate` (ADR-0029)."""
+"""The client's side of staged streams, for `natsfleet restore` and `natsfleet migrate`.
+
+See `docs/design/operations.md#staged-streams`.
+"""
 
 from __future__ import annotations
 

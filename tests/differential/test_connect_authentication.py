@@ -20,11 +20,11 @@ from typing import IO, Any
 
 import pytest
 
-from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect
+from services.router.auth.authenticate import authenticate, authenticate_without_connect
 from services.router.auth.connect_options import parse_connect_options
 from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
 from services.router.auth.errors import MalformedConnectError
-from services.router.auth.result import Authorized, CheckPassword, Rejected
+from services.router.auth.result import AuthContext, Authorized, CheckPassword, Rejected
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
 from services.shared.config.options.node import Options

@@ -1,4 +1,7 @@
-"""A node notices that one of its files is gone or outdated, and loses nothing that it can avoid losing (ADR-0047)."""
+"""A node notices that one of its files is gone or outdated, and loses nothing that it can avoid losing.
+
+See `docs/design/storage.md#required-files`.
+"""
 
 import shutil
 import subprocess

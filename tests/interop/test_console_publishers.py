@@ -1,7 +1,5 @@
 """The console shows who has published a message, and finds messages by their publisher."""
 
-from urllib.parse import urlencode
-
 from tests.kit.browser import browser
 from tests.kit.console import LOGIN, ConsoleClient, Operator
 from tests.kit.jetstream import jetstream_client
@@ -10,13 +8,13 @@ USERS = ("till7", "office")
 ACCOUNTS = f"""accounts {{ SHOP {{
   jetstream: enabled, users: [{", ".join(f"{{user: {user}, password: {user}}}" for user in USERS)}]
 }} }}
+fleet {{ stamp_publishers: [SHOP] }}
 """
 
 
 async def publish_stamped(server, user, subject, payload):
-    """Publish a message that names `user` of the account SHOP as its publisher."""
     async with jetstream_client(server, user) as js:
-        await js.publish(subject, payload, f"Natsfleet-Publisher: {urlencode({'account': 'SHOP', 'user': user})}")
+        await js.publish(subject, payload)
 
 
 async def test_stored_and_live_messages_name_their_publisher_and_are_found_by_it(fleet, tmp_path):
@@ -47,6 +45,8 @@ async def test_stored_and_live_messages_name_their_publisher_and_are_found_by_it
         await operator.sees("Stop watching")
         await publish_stamped(server, "till7", "S.sale", b"live")
         await operator.sees("Published by till7 in account SHOP")
+        shown = await page.evaluate("renderPublisher({account: 'A', user: 'link', via: 'leafnode'}).textContent")
+        assert shown == "Came over a leafnode connection of link in account A"
         stamp = "{account: 'A', issuer: 'https://id.example.com', site: 'store-12', user: '<b>'}"
         shown = await page.evaluate(f"renderPublisher({stamp}).textContent")
         assert shown == "Published by <b> of https://id.example.com at site store-12 in account A" and page.errors == []

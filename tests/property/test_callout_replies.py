@@ -6,11 +6,11 @@ import time
 
 import pytest
 
-from services.router.auth.authenticate import AuthContext, authenticate
+from services.router.auth.authenticate import authenticate
 from services.router.auth.callout.response import SentRequest, decide_login
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
-from services.router.auth.result import Authorized, Delegate
+from services.router.auth.result import AuthContext, Authorized, Delegate
 from services.shared.engine.rules import compile_permissions
 from services.shared.identity.sealing import Sealer
 from tests.conftest import Dial, StartServer

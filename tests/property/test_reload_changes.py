@@ -12,13 +12,13 @@ import pytest
 from msgspec.structs import replace
 
 from services.router.auth import jwt_recheck
-from services.router.auth.authenticate import AuthContext, authenticate
+from services.router.auth.authenticate import authenticate
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import ConnectionType, ListenerKind
 from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
 from services.router.auth.jwt_validation import InvalidJwtError, validate_user_jwt
 from services.router.auth.recheck import Keep, ReplacePermissions, recheck
-from services.router.auth.result import Authorized
+from services.router.auth.result import AuthContext, Authorized
 from services.router.config.compiler import compile_router_config
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.metadata import ConnectionMetadata

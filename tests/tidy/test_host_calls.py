@@ -1,4 +1,7 @@
-"""Check that the router and the JetStream role reach their machine only where the simulator can replace it (ADR-0069)."""
+"""Check that the router and the JetStream role reach their machine only where the simulator can replace it.
+
+See `docs/design/testing.md#the-cluster-simulator`.
+"""
 
 from __future__ import annotations
 

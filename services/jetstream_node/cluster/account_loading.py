@@ -1,4 +1,7 @@
-"""Loads the accounts that this node needs although none of their clients has connected to it (ADR-0026)."""
+"""Loads the accounts that this node needs although none of their clients has connected to it.
+
+See `docs/design/identity.md#loading-accounts`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Peer discovery and liveness, based on announcements (ADR-0022)."""
+"""Peer discovery and liveness, based on announcements (`docs/design/raft.md#the-meta-group`)."""
 
 from __future__ import annotations
 

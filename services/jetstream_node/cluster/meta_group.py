@@ -1,4 +1,7 @@
-"""This node's part in the meta group: bootstrap, identity and admission of new nodes (ADR-0022)."""
+"""This node's part in the meta group: bootstrap, identity and admission of new nodes.
+
+See `docs/design/raft.md#the-meta-group`.
+"""
 
 from __future__ import annotations
 

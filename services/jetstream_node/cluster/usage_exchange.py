@@ -1,7 +1,9 @@
-"""Shares stream sizes between nodes, so that an account's storage limits hold for all of them together (ADR-0036).
+"""Shares stream sizes between nodes, so that an account's storage limits hold for all of them together.
 
 A leader reports each change of size in an account that has a limit. Reports are numbered, and a node that misses one
 asks for all sizes again. The size of a stream whose leader is unreachable keeps counting.
+
+See `docs/design/identity.md#account-limits`.
 """
 
 from __future__ import annotations

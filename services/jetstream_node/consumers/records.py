@@ -1,4 +1,7 @@
-"""Decides what the meta state holds about a stream's consumers, for the time when all its hosts are offline (ADR-0022)."""
+"""Decides what the meta state holds about a stream's consumers, for the time when all its hosts are offline.
+
+See `docs/design/raft.md#the-meta-group`.
+"""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ class Announcement(Struct, frozen=True, kw_only=True):
     is_stopping: bool = False
     """The node is in lame duck mode or shuts down, so it is the last choice for a replica."""
     follows_claims: bool = False
-    """Both the node and its router use the claims of ADR-0059."""
+    """Both the node and its router use claims (`docs/design/raft.md#claims`)."""
     removes_nodes: bool = False
     """As the meta leader, the node serves `natsfleet admin remove`."""
     has_own_jetstream: bool = False

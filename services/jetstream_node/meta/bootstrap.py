@@ -1,10 +1,12 @@
-"""Keeps a domain at one meta group: one node creates it, and the others join it (ADR-0022, ADR-0028).
+"""Keeps a domain at one meta group: one node creates it, and the others join it.
 
 If all nodes expect the same cluster size, at most one creates a group, despite restarts and delayed, duplicated or lost
 messages. A node votes for one candidate at a time. It switches only after that candidate has itself switched, and
 always to a lower ID. A node that votes for itself and has seen a quorum of votes therefore still holds that quorum.
 
 The caller must persist a vote before announcing it.
+
+See `docs/design/raft.md#the-meta-group` and `docs/design/raft.md#lost-quorum`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides which cluster's meta group a node of a supercluster belongs to (ADR-0022).
+"""Decides which cluster's meta group a node of a supercluster belongs to (`docs/design/raft.md#across-gateways`).
 
 A meta group is named after its *home*, the cluster that bootstrapped it. Members in other clusters are *guests*. A
 group that has held a stream never changes its home. Otherwise one node decides for its cluster or group, and the

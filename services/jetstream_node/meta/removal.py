@@ -1,4 +1,7 @@
-"""Decides which nodes a removal means, and whether the cluster can do without them (ADR-0063)."""
+"""Decides which nodes a removal means, and whether the cluster can do without them.
+
+See `docs/design/raft.md#placement`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Surveys this node's streams every few seconds, in steps, and keeps the findings for the reports (ADR-0066)."""
+"""Surveys this node's streams every few seconds, in steps, and keeps the findings for the reports.
+
+See `docs/design/operations.md#problems`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tells the routers which groups this node leads, so that messages and API requests find their leader (ADR-0059)."""
+"""Tells the routers which groups this node leads, so that messages and API requests find their leader.
+
+See `docs/design/raft.md#claims`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Subscribes this node's replicas to direct gets, under their own name and that of a mirror's origin (ADR-0031)."""
+"""Subscribes this node's replicas to direct gets, under their own name and that of a mirror's origin.
+
+See `docs/design/raft.md#reads`.
+"""
 
 from __future__ import annotations
 

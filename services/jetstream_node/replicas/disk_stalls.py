@@ -1,4 +1,7 @@
-"""Moves leaders and readers off a node whose disk is slow or hung, where other nodes can take over (ADR-0048)."""
+"""Moves leaders and readers off a node whose disk is slow or hung, where other nodes can take over.
+
+See `docs/design/raft.md#slow-disks`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Has the routers keep a stream's publishes while a restore swaps in its replacement (ADR-0059)."""
+"""Has the routers keep a stream's publishes while a restore swaps in its replacement.
+
+See `docs/design/raft.md#replacing-a-stream`.
+"""
 
 from __future__ import annotations
 

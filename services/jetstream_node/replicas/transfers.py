@@ -1,4 +1,7 @@
-"""Transfers the leadership of groups. Their input stops first, so that no request fails (ADR-0059)."""
+"""Transfers the leadership of groups. Their input stops first, so that no request fails.
+
+See `docs/design/raft.md#handover`.
+"""
 
 from __future__ import annotations
 

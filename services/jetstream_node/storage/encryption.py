@@ -1,4 +1,4 @@
-"""Data keys for encryption at rest (ADR-0034).
+"""Data keys for encryption at rest (`docs/design/storage.md#encryption`).
 
 Data keys are random and are wrapped with the configured key. Changing that key or the cipher rewraps them and adds a
 new data key for later writes. `key_rotation` retires the earlier ones.

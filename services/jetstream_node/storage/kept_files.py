@@ -1,4 +1,7 @@
-"""Small checksummed files that a node must have, and their repair while it runs (ADR-0047)."""
+"""Small checksummed files that a node must have, and their repair while it runs.
+
+See `docs/design/storage.md#required-files`.
+"""
 
 from __future__ import annotations
 

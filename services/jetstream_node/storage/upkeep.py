@@ -1,4 +1,7 @@
-"""Keeps the control plane's files in place and current while the node runs (ADR-0047)."""
+"""Keeps the control plane's files in place and current while the node runs.
+
+See `docs/design/storage.md#required-files`.
+"""
 
 from __future__ import annotations
 

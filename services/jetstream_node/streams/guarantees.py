@@ -1,4 +1,7 @@
-"""The settings with which a stream chooses its guarantees for writes and reads (ADR-0031, ADR-0065)."""
+"""The settings with which a stream chooses its guarantees for writes and reads.
+
+See `docs/design/raft.md#reads` and `docs/design/storage.md#sync-intervals`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Staged streams, which `natsfleet restore` and `natsfleet migrate` fill through `STREAM.IMPORT` (ADR-0029).
+"""Staged streams, which `natsfleet restore` and `natsfleet migrate` fill through `STREAM.IMPORT`.
 
 A stream is staged from its creation until its activation removes the marker, a metadata key. Until then it stores no
 publishes, delivers nothing, follows no source and runs no timers.
+
+See `docs/design/operations.md#staged-streams`.
 """
 
 from __future__ import annotations

@@ -75,8 +75,9 @@ def iter_consumer_subscriptions(
 ) -> Iterator[Subscription]:
     """Yield a consumer's pull, ack and flow control subscriptions.
 
-    Routers send holds below the ack subject, so a consumer without acks still subscribes to those (ADR-0045).
-    If the account `restricts_reads`, routers return withheld deliveries on the ack subject, whatever the ack policy.
+    Routers send holds below the ack subject, so a consumer without acks still subscribes to those
+    (`docs/design/messages.md#holds`). If the account `restricts_reads`, routers return withheld deliveries on the ack
+    subject, whatever the ack policy.
     """
     tag = stream.group << KIND_BITS
     name = f"{stream.name}.{consumer.name}"

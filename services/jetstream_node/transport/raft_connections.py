@@ -1,7 +1,7 @@
 """Takes the Raft connections that the router has authenticated, and gives them to the engine.
 
 A TLS session cannot move to another process. The two JetStream roles therefore start a new one on the same socket, and
-each admits only the key that its router has accepted (`docs/design/raft-connections.md`).
+each admits only the key that its router has accepted (`docs/design/raft.md#connections`).
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The console at `/ui` (ADR-0055). It is imported when somebody first opens it."""
+"""The console at `/ui` (`docs/design/identity.md#console-logins`). It is imported when somebody first opens it."""

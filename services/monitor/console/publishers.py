@@ -14,12 +14,16 @@ STAMP_CHARS_MAX: Final = 16_384
 
 
 class Publisher(Struct, frozen=True, omit_defaults=True):
-    """`issuer` is the user's identity provider, and `site` the edge site through which the message came."""
+    """`issuer` is the user's identity provider, and `site` the edge site through which the message came.
+
+    `via` is `leafnode` if it came over another leafnode connection, whose login `user` then is.
+    """
 
     account: str
     user: str = ""
     issuer: str = ""
     site: str = ""
+    via: str = ""
 
     def matches(self, text: str) -> bool:
         """Return whether the user or the site contains the text, whatever its case."""

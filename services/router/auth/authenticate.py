@@ -8,10 +8,8 @@ checked in `issuers`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.callout.delegation import select_result
@@ -27,6 +25,7 @@ from services.router.auth.directory import (
 )
 from services.router.auth.result import (
     ANONYMOUS,
+    AuthContext,
     Authorized,
     AuthResult,
     AwaitAccount,
@@ -49,7 +48,6 @@ from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.router.auth.issuers.keys import KeySet
     from services.shared.config.options.authorization import CalloutOptions
     from services.shared.identity.certificates import PeerCertificate
 
@@ -62,34 +60,6 @@ UNKNOWN_ADDRESS: Final = "unknown"
 _NO_SECRET_MESSAGE: Final = "A console login from another host needs a secret that the server checks"
 _PROTOCOLS: Final = (0, 1)
 _LocalResult: TypeAlias = Authorized | Rejected | CheckPassword
-
-
-class AuthContext(Struct, frozen=True, kw_only=True):
-    """Authentication inputs other than the CONNECT options.
-
-    `nonce` is the nonce sent in INFO, if any. `remote_ip` reflects any PROXY header. `certificate` is the verified peer
-    certificate, if any. `proxy_key` identifies the trusted proxy of an earlier CONNECT. `now_ns` is the wall-clock time
-    for JWT validation. `cid`, `tls_version` and `tls_cipher` are passed to an auth callout service. `issuer_keys`
-    returns the known keys of the issuer with a URL.
-
-    A console login `needs_secret` unless its browser is local. A browser reaches the console through proxies and from
-    other sites' pages, which cannot reach the client port.
-    """
-
-    listener: ListenerKind
-    connection_type: ConnectionType
-    nonce: bytes
-    remote_ip: str
-    certificate: PeerCertificate | None = None
-    tls: bool = False
-    proxy_key: str = ""
-    now_ns: int = 0
-    cid: int = 0
-    tls_version: str = ""
-    tls_cipher: str = ""
-    is_console: bool = False
-    needs_secret: bool = False
-    issuer_keys: Callable[[str], KeySet] | None = None
 
 
 def authenticate(*, connect_options: ConnectOptions, context: AuthContext, directory: AuthDirectory) -> AuthResult:

@@ -26,7 +26,6 @@ from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.router.auth.jwt_validation import JwtCredentials
     from services.shared.config.options.accounts import AccountClaims, AccountOptions
     from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
     from services.shared.config.options.issuers import IssuerOptions, IssuerRule
@@ -104,6 +103,27 @@ class Account(Struct, frozen=True, kw_only=True):
     def label(self) -> str:
         """The account's display name."""
         return self.claims.name if self.claims is not None and self.claims.name else self.name
+
+
+class JwtCredentials(Struct, frozen=True, kw_only=True):
+    """Attributes specific to JWT users. `issuer` is the signing key.
+
+    If `expires_ns` is set, the connection is closed with `expiry_error` at that wall-clock time.
+    """
+
+    jwt: str
+    issuer: str
+    name: str = ""
+    tags: tuple[str, ...] = ()
+    bearer: bool = False
+    max_payload_bytes: int
+    max_subscriptions: int
+    expires_ns: int | None = None
+    expiry_error: str = ""
+    claims_json: bytes = b""
+    """The claims of an identity provider's token. `issuer` is then the provider's URL, and `jwt` is empty."""
+
+    __repr__ = repr_without("jwt")
 
 
 class User(Struct, frozen=True, kw_only=True):

@@ -15,9 +15,8 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 import msgspec
-from msgspec import Struct
 
-from services.router.auth.directory import Account, AuthDirectory, ConnectionType, User, UserKind
+from services.router.auth.directory import Account, AuthDirectory, ConnectionType, JwtCredentials, User, UserKind
 from services.router.auth.user_template import expand_template
 from services.shared.config.jwt.account_claims import tagged_user_usage
 from services.shared.config.options.accounts import AccountClaims
@@ -26,7 +25,6 @@ from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
-from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
 
@@ -124,27 +122,6 @@ class AccountExpiredError(JwtExpiredError):
 
 class UnknownIssuerError(InvalidJwtError):
     """The issuer is not a signing key of the account, or the JWT conflicts with the key's scope."""
-
-
-class JwtCredentials(Struct, frozen=True, kw_only=True):
-    """Attributes specific to JWT users. `issuer` is the signing key.
-
-    If `expires_ns` is set, the connection is closed with `expiry_error` at that wall-clock time.
-    """
-
-    jwt: str
-    issuer: str
-    name: str = ""
-    tags: tuple[str, ...] = ()
-    bearer: bool = False
-    max_payload_bytes: int
-    max_subscriptions: int
-    expires_ns: int | None = None
-    expiry_error: str = ""
-    claims_json: bytes = b""
-    """The claims of an identity provider's token. `issuer` is then the provider's URL, and `jwt` is empty."""
-
-    __repr__ = repr_without("jwt")
 
 
 def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_ns: int) -> User:

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect, reject_over_limit
+from services.router.auth.authenticate import authenticate, authenticate_without_connect, reject_over_limit
 from services.router.auth.connect_options import ConnectOptions, looks_like_jwt
 from services.router.auth.directory import AuthDirectory
 from services.router.auth.result import (
     REDACTED,
+    AuthContext,
     Authorized,
     AuthResult,
     AwaitAccount,

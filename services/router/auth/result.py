@@ -1,4 +1,4 @@
-"""Authentication results: authorized, rejected, or pending a slow check.
+"""The context of an authentication, and its results: authorized, rejected, or pending a slow check.
 
 Results carry everything needed for logging and monitoring. Only the short-lived pending results hold the password or
 signature the client sent.
@@ -13,17 +13,47 @@ from msgspec.structs import replace
 
 from services.router.auth.callout.subjects import REQUEST_SUBJECT
 from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import Account, ConnectionType, ListenerKind, User
+from services.router.auth.directory import Account, ConnectionType, JwtCredentials, ListenerKind, User
 from services.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.router.auth.authenticate import AuthContext
-    from services.router.auth.jwt_validation import JwtCredentials
+    from collections.abc import Callable
+
+    from services.router.auth.issuers.keys import KeySet
+    from services.shared.identity.certificates import PeerCertificate
 
 REDACTED: Final = "[REDACTED]"
+
+
+class AuthContext(Struct, frozen=True, kw_only=True):
+    """Authentication inputs other than the CONNECT options.
+
+    `nonce` is the nonce sent in INFO, if any. `remote_ip` reflects any PROXY header. `certificate` is the verified peer
+    certificate, if any. `proxy_key` identifies the trusted proxy of an earlier CONNECT. `now_ns` is the wall-clock time
+    for JWT validation. `cid`, `tls_version` and `tls_cipher` are passed to an auth callout service. `issuer_keys`
+    returns the known keys of the issuer with a URL.
+
+    A console login `needs_secret` unless its browser is local. A browser reaches the console through proxies and from
+    other sites' pages, which cannot reach the client port.
+    """
+
+    listener: ListenerKind
+    connection_type: ConnectionType
+    nonce: bytes
+    remote_ip: str
+    certificate: PeerCertificate | None = None
+    tls: bool = False
+    proxy_key: str = ""
+    now_ns: int = 0
+    cid: int = 0
+    tls_version: str = ""
+    tls_cipher: str = ""
+    is_console: bool = False
+    needs_secret: bool = False
+    issuer_keys: Callable[[str], KeySet] | None = None
 
 
 class UserIdentity(Struct, frozen=True, kw_only=True):

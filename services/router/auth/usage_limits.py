@@ -1,4 +1,7 @@
-"""The rate limits and the user's connection limit that apply to an authorized connection (ADR-0057)."""
+"""The rate limits and the user's connection limit that apply to an authorized connection.
+
+See `docs/design/identity.md#rate-limits`.
+"""
 
 from __future__ import annotations
 

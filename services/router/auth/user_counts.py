@@ -1,6 +1,8 @@
-"""The connections of users that have a connection limit, on this router and on all others (ADR-0057).
+"""The connections of users that have a connection limit, on this router and on all others.
 
 Each router broadcasts numbered changes. A receiver that misses one asks for the whole list again.
+
+See `docs/design/identity.md#account-limits`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keeps loading accounts on demand invisible in a cluster (ADR-0026)."""
+"""Keeps loading accounts on demand invisible in a cluster (`docs/design/identity.md#loading-accounts`)."""
 
 from __future__ import annotations
 

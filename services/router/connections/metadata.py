@@ -12,10 +12,10 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import UNKNOWN_ADDRESS, AuthContext
+from services.router.auth.authenticate import UNKNOWN_ADDRESS
 from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
 from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
-from services.router.auth.result import Authorized, claimed_identity, client_label
+from services.router.auth.result import AuthContext, Authorized, claimed_identity, client_label
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.handover import AcceptInfo
 from services.shared.identity.certificates import PeerCertificate

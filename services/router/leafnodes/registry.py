@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import AuthContext
 from services.router.auth.directory import ConnectionType, ListenerKind
+from services.router.auth.result import AuthContext
 from services.router.connections.counts import ConnectionCounts, Count
 from services.router.connections.metadata import ConnectionMetadata
 from services.router.leafnodes.duplicates import Site, SiteName

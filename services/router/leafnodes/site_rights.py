@@ -1,4 +1,7 @@
-"""Decides whether a leafnode is the enrolled site that it claims to be, and what it may do (docs/design/edge.md)."""
+"""Decides whether a leafnode is the enrolled site that it claims to be, and what it may do.
+
+See docs/design/identity.md#edge-sites.
+"""
 
 from __future__ import annotations
 

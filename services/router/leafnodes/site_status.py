@@ -1,4 +1,7 @@
-"""The INFO line in which an edge site tells its hub its state, and the rule for when a new one is due (ADR-0070)."""
+"""The INFO line in which an edge site tells its hub its state, and the rule for when a new one is due.
+
+See `docs/design/operations.md#site-status`.
+"""
 
 from __future__ import annotations
 

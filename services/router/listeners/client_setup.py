@@ -1,7 +1,7 @@
 """Client setup between accept and handover to the engine.
 
 Only connections that need a TLS, PROXY or WebSocket handshake take this path. The engine accepts plain connections
-itself (ADR-0003).
+itself (`docs/design/messages.md#connections`).
 """
 
 from __future__ import annotations

@@ -24,14 +24,9 @@ from services.shared.engine.views import AccountView, ConnectionView, Totals
 from services.shared.process.control import ReloadRejections
 from services.shared.process.steps import Steps, convert_in_steps
 from services.shared.system.jetstream_status import JetStreamSummary
-<<<<<<< HEAD
 from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps, UnreachableIssuer
-from services.shared.system.requests import Requester
-=======
-from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps
 from services.shared.system.requests import Requester, RequestOptions
 from services.shared.wire.go_json.fields import Duration
->>>>>>> FETCH_HEAD~1
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer

@@ -1,1 +1,4 @@
-"""MQTT sessions: their streams, records, consumers, take-over and expiry. The engine handles the messages (ADR-0043)."""
+"""MQTT sessions: their streams, records, consumers, take-over and expiry. The engine handles the messages.
+
+See `docs/design/messages.md#mqtt`.
+"""

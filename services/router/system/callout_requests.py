@@ -1,4 +1,4 @@
-"""Send auth callout requests and wait for their replies (ADR-0037).
+"""Send auth callout requests and wait for their replies (`docs/design/identity.md#auth-callout`).
 
 Each login waits in its own task while the engine holds back the connection's input. The modules that sign and check
 JWTs are imported on the first request.

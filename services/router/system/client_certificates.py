@@ -9,8 +9,8 @@ from __future__ import annotations
 import ssl
 from functools import lru_cache
 
-from services.router.auth.authenticate import AuthContext
 from services.router.auth.directory import ConnectionType
+from services.router.auth.result import AuthContext
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.engine.native import ForwardingEngine, TlsError

@@ -1,4 +1,4 @@
-"""Sends an edge site's status to the hubs that take one (ADR-0070)."""
+"""Sends an edge site's status to the hubs that take one (`docs/design/operations.md#site-status`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The requests with which `natsfleet restore` and `natsfleet migrate` plan, stage and activate streams (ADR-0029)."""
+"""The requests with which `natsfleet restore` and `natsfleet migrate` plan, stage and activate streams.
+
+See `docs/design/operations.md#staged-streams`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The requests and responses of `ACCOUNT.BACKUP`, `STREAM.EXPORT` (ADR-0058) and `STREAM.IMPORT` (ADR-0029)."""
+"""The requests and responses of `ACCOUNT.BACKUP`, `STREAM.EXPORT` and `STREAM.IMPORT`.
+
+See `docs/design/operations.md#backups` and `docs/design/operations.md#staged-streams`.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The NATS client of the operator tools and of the console (ADR-0050)."""
+"""The NATS client of the operator tools and of the console (`docs/design/operations.md#the-tools-client`)."""

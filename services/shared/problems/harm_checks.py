@@ -1,4 +1,7 @@
-"""The checks that need only the reports of one node, so that its metrics can have the same verdicts (ADR-0066)."""
+"""The checks that need only the reports of one node, so that its metrics can have the same verdicts.
+
+See `docs/design/operations.md#problems`.
+"""
 
 from __future__ import annotations
 

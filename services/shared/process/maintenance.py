@@ -1,7 +1,9 @@
-"""The maintenance socket, through which a tool on the node's host reaches the node without its client port (ADR-0064).
+"""The maintenance socket, through which a tool on the node's host reaches the node without its client port.
 
 Each supervisor listens on an abstract datagram socket, and keeps its address and a token in a file that only its user can
 read. A tool sends the token, a request and one end of a socket pair, on which it then gets the response.
+
+See `docs/design/operations.md#maintenance`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""How a separately started role finds the router, and how the two authenticate each other (ADR-0009).
+"""How a separately started role finds the router, and how the two authenticate each other.
 
 The router sends a `Challenge`, the role a `Login`, the router a `Welcome`, each as one line of JSON. Both sides prove
 that they know the token by an HMAC over both nonces, so the token is never sent. Without a token, the link must be a
 Unix socket and both processes must run as the same user. All functions block, for at most `TIMEOUT_S` per line.
+
+See `docs/design/roles.md#role-links`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The causes under which a node counts what it refuses, drops or gives up (ADR-0066), and the errors that have them."""
+"""The causes under which a node counts what it refuses, drops or gives up, and the errors that have them.
+
+See `docs/design/operations.md#problems`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Counts what a role refuses, drops or gives up, by cause and object (ADR-0066). Times are Unix seconds."""
+"""Counts what a role refuses, drops or gives up, by cause and object. Times are Unix seconds.
+
+See `docs/design/operations.md#problems`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""The failure boundary: an unexpected exception ends one connection, request or record instead of its role (ADR-0044).
+"""The failure boundary: an unexpected exception ends one connection, request or record instead of its role.
 
 Code that changes a role's shared state, such as a reload or a meta entry, runs outside any boundary, so that an
 exception there restarts the role.
+
+See `docs/design/roles.md#failure-boundaries`.
 """
 
 from __future__ import annotations

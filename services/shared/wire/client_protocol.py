@@ -1,6 +1,8 @@
-"""Messages of the NATS client protocol, as the tools, the monitor and the resolver send and receive them (ADR-0050).
+"""Messages of the NATS client protocol, as the tools, the monitor and the resolver send and receive them.
 
 Subjects are text in which bytes that are not UTF-8 are surrogate escapes.
+
+See `docs/design/operations.md#the-tools-client`.
 """
 
 from __future__ import annotations

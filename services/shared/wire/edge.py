@@ -1,4 +1,4 @@
-"""The names and subjects of enrolled edge sites (docs/design/edge.md)."""
+"""The names and subjects of enrolled edge sites (docs/design/identity.md#edge-sites)."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""`natsfleet backup` and `natsfleet restore`: incremental backups in a directory or an S3 bucket (ADR-0058)."""
+"""`natsfleet backup` and `natsfleet restore`: incremental backups in a directory or an S3 bucket.
+
+See `docs/design/operations.md#backups`.
+"""

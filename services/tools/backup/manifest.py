@@ -1,4 +1,4 @@
-"""The description of a run. The names of the fields are part of the stored format (ADR-0058)."""
+"""The description of a run. The names of the fields are part of the stored format (`docs/formats.md#backups`)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Restores a run into staged streams (ADR-0029), and activates them once all are filled and verified.
+"""Restores a run into staged streams, and activates them once all are filled and verified.
 
 The marker of a staged stream identifies the restore, so resuming needs no state file.
+
+See `docs/design/operations.md#staged-streams`.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""`natsfleet migrate`: moves an account's streams and consumers from a running server (ADR-0029)."""
+"""`natsfleet migrate`: moves an account's streams and consumers from a running server.
+
+See `docs/design/operations.md#staged-streams`.
+"""

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
 from services.resolver.store import ClaimsStore
-from services.router.auth.authenticate import AuthContext, authenticate
+from services.router.auth.authenticate import authenticate
 from services.router.auth.callout.response import SentRequest, decide_login
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind
-from services.router.auth.result import Authorized, Delegate
+from services.router.auth.result import AuthContext, Authorized, Delegate
 from services.router.leafnodes.credentials import (
     MalformedCredentialsError,
     Secret,

@@ -111,7 +111,10 @@ impl OfflineStore {
         };
         let damaged = stream.store().corrupt();
         if let Some(first) = damaged.next_from(0).filter(|_| next == 0) {
-            let finding = format!("{} message(s) are damaged, from sequence {first}", damaged.len());
+            let finding = match damaged.len() {
+                1 => format!("the message with sequence {first} is damaged"),
+                count => format!("{count} messages are damaged, from sequence {first}"),
+            };
             self.findings.push(finding);
         }
         Ok((next, data))

@@ -286,9 +286,8 @@ impl<B: BlockStorage> Store<B> {
             // Unlike the examination, an ordinary read has the storage report a failed authentication.
             let _failed = self.message(first);
             let (name, count, last) = (self.file_of(block), corrupt.len(), last.end());
-            self.damage
-                .findings
-                .push(format!("{name} has {count} damaged message(s), from sequence {first} to {last}"));
+            let noun = if count == 1 { "message" } else { "messages" };
+            self.damage.findings.push(format!("{name} has {count} damaged {noun}, from sequence {first} to {last}"));
         }
         true
     }

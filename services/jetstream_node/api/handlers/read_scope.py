@@ -1,6 +1,8 @@
-"""Checks API requests against the subscribe permissions that the router attached to them (ADR-0035).
+"""Checks API requests against the subscribe permissions that the router attached to them.
 
 The stream worker checks pulls and direct gets, and routers check deliveries.
+
+See `docs/design/identity.md#stream-reads`.
 """
 
 from __future__ import annotations

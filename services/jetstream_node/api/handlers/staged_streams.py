@@ -1,6 +1,8 @@
-"""Creates, updates and activates staged streams (ADR-0029). The caller holds the assigner's lock.
+"""Creates, updates and activates staged streams. The caller holds the assigner's lock.
 
 These are variants of `STREAM.CREATE`, `STREAM.UPDATE` and `STREAM.DELETE`, so a user needs the same permissions for them.
+
+See `docs/design/operations.md#staged-streams`.
 """
 
 from __future__ import annotations

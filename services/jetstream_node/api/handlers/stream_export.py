@@ -1,4 +1,7 @@
-"""`STREAM.EXPORT`: reads a stream page by page for `natsfleet backup`, without changing it (ADR-0058)."""
+"""`STREAM.EXPORT`: reads a stream page by page for `natsfleet backup`, without changing it.
+
+See `docs/design/operations.md#backups`.
+"""
 
 from __future__ import annotations
 

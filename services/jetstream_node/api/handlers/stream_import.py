@@ -1,4 +1,7 @@
-"""`STREAM.IMPORT`: loads messages, consumers and their positions into a staged stream (ADR-0029)."""
+"""`STREAM.IMPORT`: loads messages, consumers and their positions into a staged stream.
+
+See `docs/design/operations.md#staged-streams`.
+"""
 
 from __future__ import annotations
 

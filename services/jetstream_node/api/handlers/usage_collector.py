@@ -1,4 +1,4 @@
-"""Collects an account's current usage from the leaders of its streams (ADR-0042)."""
+"""Collects an account's current usage from the leaders of its streams (`docs/design/raft.md#many-streams`)."""
 
 from __future__ import annotations
 

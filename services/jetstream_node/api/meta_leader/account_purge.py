@@ -1,4 +1,4 @@
-"""Deletes all streams of an account. Runs on the meta leader (ADR-0042).
+"""Deletes all streams of an account. Runs on the meta leader (`docs/design/raft.md#many-streams`).
 
 From stored format 11 on, the meta state records a purge until it is complete, so the next meta leader continues it.
 """

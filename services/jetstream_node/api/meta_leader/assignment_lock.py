@@ -1,4 +1,7 @@
-"""Orders changes to the stream assignments, and lets creations or deletions share a commit (ADR-0042)."""
+"""Orders changes to the stream assignments, and lets creations or deletions share a commit.
+
+See `docs/design/raft.md#many-streams`.
+"""
 
 from __future__ import annotations
 

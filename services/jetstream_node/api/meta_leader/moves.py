@@ -1,7 +1,8 @@
 """Changes the placement of existing streams. Runs on the meta leader.
 
-A change is a desired state (ADR-0063). It is refused at once, or it stays in the meta state until it is reached or
-replaced. Callers call `measure` and then hold the assigner's lock, unless a method says otherwise.
+A change is a desired state (`docs/design/raft.md#placement`). It is refused at once, or it stays in the meta state
+until it is reached or replaced. Callers call `measure` and then hold the assigner's lock, unless a method says
+otherwise.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Takes nodes out of the meta group, after their replicas have moved (ADR-0063).
+"""Takes nodes out of the meta group, after their replicas have moved (`docs/design/raft.md#placement`).
 
 Each request of `natsfleet admin remove` takes the next step that the meta state calls for, so a removal has no state of
 its own that an interruption or a new meta leader could lose.

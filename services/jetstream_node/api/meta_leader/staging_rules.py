@@ -1,7 +1,9 @@
-"""The checks before a stream is staged and before it is activated (ADR-0029). A plan runs the same ones.
+"""The checks before a stream is staged and before it is activated. A plan runs the same ones.
 
 They leave out the rules that only keep new streams from unusual states. An account's limits apply to its own users, and
 not to the system account when it uses a backup grant.
+
+See `docs/design/operations.md#staged-streams`.
 """
 
 from __future__ import annotations

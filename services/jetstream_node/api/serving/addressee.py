@@ -1,4 +1,7 @@
-"""The leader to which a router has sent a change. The engine states it in a header (ADR-0059)."""
+"""The leader to which a router has sent a change. The engine states it in a header.
+
+See `docs/design/raft.md#api-requests`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Lets the system account back up and restore other accounts, as far as `fleet { backup_grant }` allows (ADR-0058).
+"""Lets the system account back up and restore other accounts, as far as `fleet { backup_grant }` allows.
 
 `ACCOUNT.BACKUP` lists the accounts. `ACCOUNT.BACKUP.<account>.<request>` runs a request of the API in one of them.
+
+See `docs/design/operations.md#backups`.
 """
 
 from __future__ import annotations

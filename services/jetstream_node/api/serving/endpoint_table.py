@@ -90,7 +90,7 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
     """A new leader does not execute it if its predecessor may have got it too,
     because a repetition would affect messages stored in between."""
     engine_read: Literal["", "stream_info", "consumer_info", "message"] = ""
-    """The engine may answer later requests by itself (ADR-0039)."""
+    """The engine may answer later requests by itself (`docs/design/messages.md#the-jetstream-api`)."""
 
     # Responses.
     is_counted: bool = True

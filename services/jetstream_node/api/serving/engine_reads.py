@@ -1,6 +1,8 @@
-"""Leaves stream info, consumer info and message get to the engine once this node has answered one (ADR-0039).
+"""Leaves stream info, consumer info and message get to the engine once this node has answered one.
 
 Whatever changes such a response must revoke its grant here before the change is acknowledged.
+
+See `docs/design/messages.md#the-jetstream-api`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides whether this node answers an API request (ADR-0059).
+"""Decides whether this node answers an API request (`docs/design/raft.md#api-requests`).
 
 A router normally sends a request to one node, which forwards it if it does not lead. Without claims, every node gets it.
 """

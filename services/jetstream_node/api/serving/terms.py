@@ -1,6 +1,8 @@
-"""A change runs in the term that it was sent to, or after a planned handover from that term, or never (ADR-0059).
+"""A change runs in the term that it was sent to, or after a planned handover from that term, or never.
 
 A leader that was paused or cut off gets requests whose clients have long since repeated them at another leader.
+
+See `docs/design/raft.md#api-requests`.
 """
 
 from __future__ import annotations

@@ -19,9 +19,9 @@ const formatHex = (base64) => {
 };
 
 // Each name has an element of its own, so that no name can pass for the words around it.
-const renderPublisher = ({ account, user, issuer, site }) => {
+const renderPublisher = ({ account, user, issuer, site, via }) => {
   const part = (words, name) => (name ? [words, html("bdi", {}, name)] : []);
-  return html("p", { class: "publisher muted" }, "Published", part(" by ", user), part(" of ", issuer), part(" at site ", site), part(" in account ", account));
+  return html("p", { class: "publisher muted" }, via ? "Came over a leafnode connection" : "Published", part(via ? " of " : " by ", user), part(" of ", issuer), part(" at site ", site), part(" in account ", account));
 };
 
 const renderContent = ({ headers, payload, formatted, is_binary: isBinary, publisher }) => [

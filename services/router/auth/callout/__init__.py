@@ -1,4 +1,4 @@
-"""Auth callout: let an external service decide a login (ADR-0037).
+"""Auth callout: let an external service decide a login (`docs/design/identity.md#auth-callout`).
 
 - `delegation`: which logins the service decides in configuration mode.
 - `subjects`, `request`: the signed request.

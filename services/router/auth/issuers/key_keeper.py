@@ -12,6 +12,7 @@ from services.router.auth.issuers.keys import KeySet, KeySetError
 from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.system.reports import UnreachableIssuer
 from services.shared.telemetry.log import Logger
+from services.shared.wire.plurals import counted
 
 FETCHES_AT_ONCE: Final = 5
 FETCH_INTERVAL_S: Final = 5.0
@@ -103,7 +104,7 @@ class KeyKeeper:
             self._finish_fetch()
             return
         if self._failures or keys.document != self.keys.document:
-            self._log.info(f"The issuer {self._url} has {len(keys)} signing key(s)")
+            self._log.info(f"The issuer {self._url} has {counted(len(keys), 'signing key')}")
         self.keys, self._failures, self._failure = keys, 0, None
         self._finish_fetch()
         await self._on_fetched(keys)

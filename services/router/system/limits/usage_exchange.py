@@ -1,4 +1,7 @@
-"""Share rate limits and the connections of limited users with all other routers (ADR-0057)."""
+"""Share rate limits and the connections of limited users with all other routers.
+
+See `docs/design/identity.md#rate-limits`.
+"""
 
 from __future__ import annotations
 

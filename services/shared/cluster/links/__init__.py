@@ -1,1 +1,4 @@
-"""How routes, gateways and leafnodes connect: name lookup, dialing, TLS, handshake deadlines and backoff (ADR-0049)."""
+"""How routes, gateways and leafnodes connect: name lookup, dialing, TLS, handshake deadlines and backoff.
+
+See `docs/design/messages.md#links-between-servers`.
+"""

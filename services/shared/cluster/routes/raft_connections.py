@@ -1,6 +1,6 @@
 """Opens a Raft connection to each server of the cluster, and passes it to this node's JetStream role.
 
-The routers relay Raft's packets whenever there is no such connection (`docs/design/raft-connections.md`).
+The routers relay Raft's packets whenever there is no such connection (`docs/design/raft.md#connections`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Selects the resolver accounts to load (ADR-0026).
+"""Selects the resolver accounts to load (`docs/design/identity.md#loading-accounts`).
 
 An account is active if it was requested, has JetStream enabled, or is imported from by an active account. Other
 accounts stay on disk until a user connects.

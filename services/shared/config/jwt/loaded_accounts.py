@@ -1,7 +1,9 @@
-"""Applies account JWTs to a running node, validating only the accounts that they can affect (ADR-0026).
+"""Applies account JWTs to a running node, validating only the accounts that they can affect.
 
 A JWT affects its account and the accounts that import from it, directly or not. Validating those also needs their
 exporters, whose only possible change is the list of importers of a private export.
+
+See `docs/design/identity.md#reloads`.
 """
 
 from __future__ import annotations

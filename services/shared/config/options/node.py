@@ -117,7 +117,7 @@ class OtlpOptions(Struct, frozen=True, kw_only=True):
 
     endpoint: str = ""
     """The URL of the collector to which the monitor [exports
-    spans](docs/howto/trace-and-audit.md#export-spans-to-opentelemetry)."""
+    spans](docs/howto/observe.md#export-spans-to-opentelemetry)."""
     sampling: int = 100
     """The percentage of the sampled messages whose spans it exports."""
     headers: Mapping[str, str] = MappingProxyType({})
@@ -162,7 +162,7 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Switches to the newest [stored format](docs/formats.md) once all nodes can read it, which rules out a
     rollback. It needs no system user."""
     reload_certificates: bool = False
-    """Applies the files of the `tls` blocks [when they change](docs/howto/renew-certificates.md)."""
+    """Applies the files of the `tls` blocks [when they change](docs/howto/certificates.md#renew-without-a-restart)."""
     monitor_hub: bool = False
     """Lets a leafnode's monitoring port show the servers behind its hub, if they share the system account."""
     expected_leafnodes: frozenset[str] = frozenset()

@@ -8,15 +8,10 @@ from typing import Any
 import bcrypt
 import pytest
 
-from services.router.auth.authenticate import (
-    AuthContext,
-    authenticate,
-    authenticate_without_connect,
-    check_connection_limit,
-)
+from services.router.auth.authenticate import authenticate, authenticate_without_connect, check_connection_limit
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, compile_directory
-from services.router.auth.result import Authorized, AuthResult, CheckPassword, Rejected
+from services.router.auth.result import AuthContext, Authorized, AuthResult, CheckPassword, Rejected
 from services.shared.config.options.accounts import AccountLimits, AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
 from services.shared.config.options.listeners import WebsocketOptions

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from services.router.auth.directory import Account, ConnectionType, ListenerKind, User, UserKind
+from services.router.auth.directory import Account, ConnectionType, JwtCredentials, ListenerKind, User, UserKind
 from services.router.auth.expiry_queue import ExpiryQueue
-from services.router.auth.jwt_validation import JwtCredentials
 from services.router.auth.result import ANONYMOUS, Authorized, ConnectionLimits
 
 

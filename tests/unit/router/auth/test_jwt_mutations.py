@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from services.router.accounts.imports import imports_by_account
-from services.router.auth.authenticate import AuthContext, authenticate
+from services.router.auth.authenticate import authenticate
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
-from services.router.auth.result import Authorized, Rejected
+from services.router.auth.result import AuthContext, Authorized, Rejected
 from services.shared.config.jwt.account_claims import build_account_options
 from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
 from services.shared.config.options.node import Options

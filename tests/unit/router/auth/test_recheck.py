@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from services.router.auth.authenticate import AuthContext, authenticate
+from services.router.auth.authenticate import authenticate
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, compile_directory
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import Authorized, CheckPassword
+from services.router.auth.result import AuthContext, Authorized, CheckPassword
 from services.shared.config.options.accounts import AccountLimits, AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
 from services.shared.config.options.listeners import WebsocketOptions
