@@ -198,7 +198,7 @@ async def test_expiry_waits_for_the_response_and_clients_reconnect(provider, log
         office = await login(server, **OFFICE)
         await office.subscribe("help")
         await mqtt5(server, user="any", password=provider.token())  # The first one creates the MQTT streams.
-        token = provider.token(exp=int(time.time()) + 5)
+        token = provider.token(exp=int(time.time()) + 8)
         nursery.start_soon(trio.to_thread.run_sync, asyncio.run, renew_token(server, [token, provider.token()]))
         client, device = await login(server, auth_token=token), await mqtt5(server, user="any", password=token)
         await client.subscribe("reply.*")
