@@ -44,7 +44,7 @@ def format_summary(cells: Sequence[Cell], columns: Columns) -> str:
     ours = [cell for cell in cells if cell.server == "ours"]
     missed, failed = sum(bool(cell.misses) for cell in ours), sum(bool(cell.problem) for cell in cells)
     return "\n\n".join(
-        [*tables, f"{missed} of natsfleet's {len(ours)} cells miss a line. {failed} cells failed in all."]
+        [*tables, f"{missed} of natsfleet's {len(ours)} cells miss a limit. {failed} cells failed in all."]
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -22,7 +23,7 @@ def _above_zero(text: str) -> float:
 
 
 def add_cell_options(parser: argparse.ArgumentParser) -> None:
-    """Add `--scale`, `--timeout`, `--settle`, `--ours` and `--json`."""
+    """Add `--scale`, `--timeout`, `--settle`, `--ours`, `--json` and `--allow-marks`."""
     parser.add_argument("--scale", type=_above_zero, action="append", help="1 is the full size (default: 0.1 and 1)")
     parser.add_argument("--timeout", type=_above_zero, default=120.0, help="seconds for one operation (default: 120)")
     parser.add_argument("--settle", type=_above_zero, default=10.0, help="seconds for deferred work (default: 10)")
@@ -30,6 +31,7 @@ def add_cell_options(parser: argparse.ArgumentParser) -> None:
         "--ours", metavar="CMD", default="", help="command that starts natsfleet, instead of a release build"
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="also save the cells, after each one")
+    parser.add_argument("--allow-marks", action="store_true", help="exit with 1 only if a cell of natsfleet has failed")
 
 
 class Sheet:
@@ -54,12 +56,14 @@ class Sheet:
                     theirs[cell.operation] = cell
                 self._cells.append(cell)
                 if cell.operation == FILL:
-                    print(format_heading(cell, self._columns))
-                print(format_line(cell, self._columns), flush=True)
+                    print(format_heading(cell, self._columns), file=sys.stderr)
+                print(format_line(cell, self._columns), file=sys.stderr, flush=True)
                 if self._json_file:
                     self._json_file.write_bytes(msgspec.json.format(msgspec.json.encode(self._cells)) + b"\n")
 
-    def finish(self) -> int:
+    def finish(self, *, allows_marks: bool) -> int:
         """Print the tables and return the exit status."""
         print(f"\n{format_summary(self._cells, self._columns)}")
+        if allows_marks:
+            return int(any(cell.problem for cell in self._cells if cell.server == "ours"))
         return int(any(cell.problem or cell.misses for cell in self._cells))

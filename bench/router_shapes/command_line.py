@@ -69,4 +69,4 @@ def main() -> int:
                 name=name, shape=shape, scale=scale, events=events, timeout_s=options.timeout, settle_s=options.settle
             )
             sheet.measure(servers, functools.partial(measure, plan=plan))
-    return sheet.finish()
+    return sheet.finish(allows_marks=options.allow_marks)

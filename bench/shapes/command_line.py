@@ -2,7 +2,7 @@
 
     python -m bench.shapes [--scale 0.1] [--replicas 3] [--server ours] [--shape subjects] [--operation 'purge-*']
 
-`--scale`, `--shape` and `--operation` may be repeated. The exit status is 1 if a cell failed or misses a line.
+`--scale`, `--shape` and `--operation` may be repeated. The exit status is 1 if a cell failed or misses a limit.
 """
 
 from __future__ import annotations
@@ -61,4 +61,4 @@ def main() -> int:
                 settle_s=options.settle,
             )
             sheet.measure(servers, functools.partial(measure, plan=plan))
-    return sheet.finish()
+    return sheet.finish(allows_marks=options.allow_marks)

@@ -1,13 +1,16 @@
 """The benchmark of shapes: its coverage of the API, its expected answers and its marks. No server is started."""
 
 import itertools
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from bench.kit.cell_report import format_line, format_summary
-from bench.kit.cells import Cell, Figures
+from bench.kit.cell_sheet import Sheet
+from bench.kit.cells import FILL, Cell, Figures
 from bench.kit.markdown import split_row
+from bench.kit.servers import LaunchSpec
 from bench.shapes.answers import WrongAnswerError
 from bench.shapes.catalogue import OPERATIONS, UNAFFECTED_ENDPOINTS
 from bench.shapes.connection import Message
@@ -110,6 +113,21 @@ def test_report_shows_growth_misses_and_failures() -> None:
     table, count = format_summary([build_cell(scale=0.1, cpu_s=0.25), ours, theirs], COLUMNS).split("\n\n")
     row = split_row(table.splitlines()[2])
     assert (row[1], row[2], row[-1]) == ("1,000 / failed", "4.0x / -", "wait at 1")
-    assert count == "1 of natsfleet's 2 cells miss a line. 1 cells failed in all."
+    assert count == "1 of natsfleet's 2 cells miss a limit. 1 cells failed in all."
     assert format_line(ours, COLUMNS).endswith("MISSES wait")
     assert format_line(theirs, COLUMNS).endswith("timeout: timed out")
+
+
+@pytest.mark.parametrize(("failed", "status"), [("", 0), ("theirs", 0), ("ours", 1)])
+def test_sheet_can_fill_a_block_of_the_performance_page(
+    failed: str, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def measure(launch: LaunchSpec) -> list[Cell]:
+        return [build_cell(launch.label, operation=FILL, problem="timeout" if launch.label == failed else "")]
+
+    sheet = Sheet(COLUMNS, lambda ours, theirs: ("cpu",), json_file=None)
+    sheet.measure([LaunchSpec(label=label, command=(), directory=tmp_path) for label in ("ours", "theirs")], measure)
+    assert sheet.finish(allows_marks=True) == status
+    printed = capsys.readouterr()
+    assert printed.out.lstrip().startswith("| subjects at 1") and "MISSES cpu" in printed.err
+    assert sheet.finish(allows_marks=False) == 1
