@@ -179,7 +179,7 @@ tools: $(VENV)/.deps ## Install the pinned third-party tools that the tests use
 bench: build ## Run all benchmarks against natsfleet and nats-server
 	bench/compare
 
-performance: build tools wheel ## Measure the figures of docs/performance.md, and rewrite its tables and chart. Takes over an hour; needs root
+performance: build tools wheel ## Measure the figures of docs/performance.md, and rewrite its tables and chart. Takes over an hour; needs root and libfuse3-dev
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m bench.report
 
 lock: ## Refresh requirements.lock from what is installed in .venv

@@ -2,9 +2,9 @@
 
     python -m bench.report [--results DIRECTORY]
 
-The run takes more than an hour and needs root, Chromium, `make tools wheel` and a machine with no other load. The page is
-written only once all benchmarks have succeeded. A second run with the same build does only what the first one left
-undone; delete the directory of results to measure everything again.
+The run takes more than an hour and needs root, Chromium, Go, FUSE's headers, `make tools wheel` and a machine with no
+other load. The page is written only once all benchmarks have succeeded. A second run with the same build does only what
+the first one left undone; delete the directory of results to measure everything again.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from bench.report.figures import Result
 PAGE = REPOSITORY / "docs" / "performance.md"
 CHART = REPOSITORY / "docs" / "performance.svg"
 ROUND_SECONDS = "0.5"
+SLOW_DISK = "bench/slow-disk"
 
 
 def fingerprint_build() -> str:
@@ -61,7 +62,7 @@ def read_output(command: str, directory: Path) -> str | None:
     file = directory / f"{hashlib.sha256(command.encode()).hexdigest()[:16]}.md"
     if not file.exists():
         print(f"\n{command}", flush=True)
-        arguments = [sys.executable, *shlex.split(command)[1:]]
+        arguments = [sys.executable if word == "python" else word for word in shlex.split(command)]
         done = subprocess.run(arguments, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, check=False)
         print(done.stdout, end="", flush=True)
         if done.returncode != 0:
@@ -74,7 +75,11 @@ def main() -> int:
     """Run the command and return its exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--results", type=Path, default=REPOSITORY / "bench" / "results", metavar="DIRECTORY")
-    directory = parser.parse_args().results / fingerprint_build()
+    options = parser.parse_args()
+    if subprocess.run([SLOW_DISK, "true"], cwd=REPOSITORY, check=False).returncode != 0:
+        print(f"Nothing was measured, because the page needs {SLOW_DISK}, which has failed.", file=sys.stderr)
+        return 1
+    directory = options.results / fingerprint_build()
     directory.mkdir(parents=True, exist_ok=True)
     commit = current_commit()  # now, because the tree can change during the run
     cases, commands = page.list_cases(PAGE.read_text()), page.list_commands(PAGE.read_text())

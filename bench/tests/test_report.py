@@ -2,14 +2,16 @@
 
 import importlib.util
 import re
+import sys
+from pathlib import Path
 from xml.etree import ElementTree
 
 import msgspec
 import pytest
 
 from bench.comparison.cases import all_cases
-from bench.report import chart, page, summary
-from bench.report.command_line import PAGE, read_results
+from bench.report import chart, command_line, page, summary
+from bench.report.command_line import PAGE, SLOW_DISK, read_output, read_results
 from bench.report.figures import Result, Side
 
 
@@ -45,8 +47,41 @@ def test_blocks_get_the_output_of_their_own_command():
 def test_page_names_only_benchmarks_that_exist():
     cases = set(page.list_cases(PAGE.read_text()))
     assert {bar.case for bar in chart.BARS} <= cases <= {case.name for case in all_cases()}
-    commands = [command.split() for command in page.list_commands(PAGE.read_text())]
+    commands = [command.removeprefix(SLOW_DISK).split() for command in page.list_commands(PAGE.read_text())]
     assert commands and all(words[:2] == ["python", "-m"] and importlib.util.find_spec(words[2]) for words in commands)
+
+
+def list_hand_made_rows(text: str) -> list[str]:
+    """Return the table rows that a run would leave as they are."""
+    emptied = page.fill_blocks(text, dict.fromkeys(page.list_commands(text), ""))
+    tables = re.findall(r"(?:^ *\|.*\n)+", emptied, re.MULTILINE)
+    return [row for table in tables if not page.list_cases(table) for row in table.splitlines()]
+
+
+def test_page_has_no_table_outside_its_generated_parts() -> None:
+    table = "| Command | Time |\n|---|---|\n| `make` | 472 s |\n"
+    assert list_hand_made_rows(PAGE.read_text()) == []
+    assert list_hand_made_rows(f"{PAGE.read_text()}\n{table}") == table.splitlines()
+
+
+def test_run_removes_the_notes_about_missing_figures() -> None:
+    text = PAGE.read_text()
+    filled = page.fill_tables(page.fill_blocks(text, dict.fromkeys(page.list_commands(text), "output")), result)
+    assert "measured yet" not in filled
+
+
+def test_command_behind_a_wrapper_gets_this_python(tmp_path: Path) -> None:
+    assert read_output("env python -c 'import sys; print(sys.executable)'", tmp_path) == f"{sys.executable}\n"
+
+
+def test_run_ends_at_once_without_the_slow_disk(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(command_line, "SLOW_DISK", "false")
+    monkeypatch.setattr(command_line, "our_command", lambda: pytest.fail("the run has gone on"))
+    monkeypatch.setattr(sys, "argv", ["report"])
+    assert command_line.main() == 1
+    assert "Nothing was measured" in capsys.readouterr().err
 
 
 def test_summary_of_the_page_agrees_with_its_tables() -> None:
