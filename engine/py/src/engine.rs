@@ -199,6 +199,11 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.send_to_peer(cid, &line));
     }
 
+    /// Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start.
+    fn measure_rtt(&self, cid: u64) {
+        self.submit(move |engine, now_ns| engine.measure_rtt(cid, now_ns));
+    }
+
     /// Stops reading from an account's NATS clients. Returns those that need `resume_peer`.
     fn pause_clients(&self, py: Python<'_>, account: u32) -> PyResult<Vec<u64>> {
         self.query(py, move |event_loop| event_loop.engine().pause_clients(account))

@@ -34,12 +34,14 @@ if TYPE_CHECKING:
     from services.shared.cluster.links.tls import LinkTls
     from services.shared.cluster.routes.engine_transport import EngineRouteTransport
     from services.shared.cluster.routes.local_server import LocalServer
+    from services.shared.cluster.routes.mesh import Mesh
     from services.shared.cluster.routes.peer import Peer
     from services.shared.cluster.routes.service import RouteService
     from services.shared.config.options.cluster import ClusterOptions
 
-ROUTES_STARTUP_TIMEOUT_S: Final = 0.5
-"""Maximum wait for routes at startup. Clients queue in the listen backlog meanwhile."""
+ROUTES_STARTUP_TIMEOUT_S: Final = 2.0
+"""Maximum wait for routes and their interest at startup. Clients use the other nodes meanwhile."""
+INTEREST_POLL_S: Final = 0.005
 
 
 class ClusterLayers(Struct, frozen=True, kw_only=True):
@@ -143,10 +145,23 @@ class ClusterService:
         return self._routes
 
     async def wait_for_routes(self) -> None:
-        """Wait until each configured route has been tried once, or until the startup timeout."""
+        """Wait until each configured route has been tried once, and the interest of the connected nodes has arrived.
+
+        Before that, a request for a stream or a service on another node would get "no responders".
+        """
         if self._routes is not None:
             with trio.move_on_after(ROUTES_STARTUP_TIMEOUT_S):
                 await self._routes.dialer.tried.wait()
+                while not self._ask_for_interest(self._routes.mesh):
+                    await trio.sleep(INTEREST_POLL_S)
+
+    def _ask_for_interest(self, mesh: Mesh) -> bool:
+        """Return whether every route to a natsfleet node is up and has answered a PING, and ping those that have not."""
+        peers = [peer for peer in mesh.peers if peer.info.follows_claims]
+        views = self._engine.connections([peer.cid for peer in peers]) if peers else []
+        for cid in (silent := [view.cid for view in views if not view.rtt_ns]):
+            self._engine.measure_rtt(cid)
+        return not silent and all(mesh.has_all_routes(peer.info.server_id) for peer in peers)
 
     def reload(self, layers: ClusterLayers) -> None:
         """Apply the active options and the `layers` prepared from them, and update cluster peers."""

@@ -181,6 +181,8 @@ class ForwardingEngine:
         """Starts or completes a gateway's switch to interest-only mode for an account."""
     def send_to_peer(self, cid: int, line: bytes) -> None:
         """Sends a protocol line to another server."""
+    def measure_rtt(self, cid: int) -> None:
+        """Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start."""
     def pause_clients(self, account: int) -> list[int]:
         """Stops reading from an account's NATS clients. Returns those that need `resume_peer`."""
     def resume_peer(self, cid: int) -> None:

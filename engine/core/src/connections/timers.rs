@@ -241,6 +241,15 @@ impl Connections {
         }
     }
 
+    /// Pings a server whose round trip time is unknown, unless a PING that measures it is under way.
+    pub(crate) fn measure_rtt(&mut self, slot: u32, now_ns: u64) {
+        let is_due = |conn: &&mut Conn| conn.rtt_ns == 0 && conn.ping_sent_ns == 0 && !conn.is_advertising;
+        if let Some(conn) = self.slots.get_mut(slot).filter(is_due) {
+            conn.ping_sent_ns = now_ns;
+            self.send(slot, b"PING\r\n");
+        }
+    }
+
     /// Replaces a connection's ping interval and overrides, and reschedules its timer.
     pub(crate) fn set_timeouts(&mut self, cid: u64, ping_interval_ns: u64, timeouts: TimeoutOverrides, now_ns: u64) {
         let Some(slot) = self.slot_of(cid) else { return };

@@ -237,6 +237,15 @@ impl Engine {
         }
     }
 
+    /// Measures the round trip time to another server now, if it is still unknown. That server reads the PING only after
+    /// it has sent all its interest, so a known time also shows that this interest has arrived.
+    pub fn measure_rtt(&mut self, cid: u64, now_ns: u64) {
+        if let Some(slot) = self.conns.slot_of(cid) {
+            self.conns.measure_rtt(slot, now_ns);
+            self.run_deferred();
+        }
+    }
+
     /// Publishes a message that came over a route, a gateway or a role link. Returns the number of receivers.
     pub(super) fn publish_routed(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) -> u64 {
         let Some(conn) = self.conns.get_mut(slot) else { return 0 };

@@ -133,6 +133,10 @@ class Mesh:
         slots = sum(not key.account for key in self.route_keys(server_id))
         return slots > 0 and slots >= self._pool_config.size_with(self._infos[server_id])
 
+    def has_all_routes(self, server_id: str) -> bool:
+        """Return whether the pooled and the dedicated routes to a connected server are up."""
+        return not routes_to_dial(self._pool_config, self._infos[server_id], up=self._routes[server_id], dialing=())
+
     def missing_routes(self, server_id: str) -> list[RouteKey]:
         """Return the routes to dial next for a connected server."""
         up = self._routes.get(server_id)
