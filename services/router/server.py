@@ -292,7 +292,7 @@ class Router:
             self._nursery.start_soon(self._template_file.update, path, template, name="template")
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:
-        """Start accepting clients once the staples are here, the routes have brought their interest and some streams are open."""
+        """Start accepting clients once the staples and the interest of the routes are here, and some streams are open."""
         plan = self._plan
         try:
             await self._ocsp.wait_for_staples()
