@@ -30,6 +30,7 @@ from services.shared.config.validation import validate_options
 from services.shared.identity.permissions import Permissions
 from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
 from services.shared.wire.quote import quote
+from services.shared.wire.text_files import decode_text
 from services.shared.wire.times import rfc3339
 
 _INPUT_BYTES_MAX: Final = 1 << 20
@@ -97,7 +98,7 @@ def _read_token(path: str) -> str:
         return path
     try:
         with open(sys.stdin.fileno() if path == "-" else path, "rb") as file:
-            return file.read(_INPUT_BYTES_MAX).decode(errors="replace").strip()
+            return decode_text(file.read(_INPUT_BYTES_MAX)).strip()
     except OSError as error:  # The path is left out, because it may be a secret in the wrong place.
         raise ValueError(f"cannot read the token's file: {error.strerror}") from None
 
@@ -148,7 +149,14 @@ def explain(text: str, options: Options, connection_type: ConnectionType) -> Exp
             result.mismatches.append(mismatch)
         raise TokenError("no rule matches")
 
+    def check_length() -> None:
+        if connection_type.value in ("STANDARD", "WEBSOCKET") and len(text) >= options.max_control_line_bytes:
+            raise TokenError(
+                f"the token has {len(text)} bytes, and max_control_line is {options.max_control_line_bytes}"
+            )
+
     checks: tuple[Callable[[], None], ...] = (
+        check_length,
         check_signature,
         lambda: tokens.check_audience(claims, issuer),
         check_times,
@@ -183,6 +191,7 @@ def _format(result: Explanation) -> list[str]:
     for verb, side in (("publish", permissions.publish), ("subscribe", permissions.subscribe)):
         if side is not None:
             lists = (("allow", side.allow), ("deny", side.deny))
+            lines += [f"  {verb} allow: nothing"] * (side.allow == ())
             lines += [f"  {verb} {name}: {', '.join(map(quote, subjects))}" for name, subjects in lists if subjects]
     lines += [f"Warning: {text}" for text in result.warnings]
     return [*lines, *([f"Refused: {text}" for text in result.refusals] or ["The token logs in."])]

@@ -129,6 +129,8 @@ impl Rule {
     pub const POSTPONED_AGEING: Self = Self { since: 12 };
     /// A source keeps its progress when an update changes only its deliver prefix.
     pub const PROGRESS_OUTLASTS_DELIVER_PREFIX: Self = Self { since: 12 };
+    /// A publisher's stamp does not count against `max_msg_size`.
+    pub const UNCOUNTED_STAMPS: Self = Self { since: 12 };
 
     /// Returns whether a deployment with this stored format follows the rule.
     #[inline]

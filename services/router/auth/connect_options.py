@@ -16,7 +16,7 @@ from services.router.auth.errors import MalformedConnectError
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
-_JWT_START: Final = re.compile(r"(?:eyJ|eyA|ewo|ew0)[\w=-]{12,}\.", re.ASCII)
+_JWT_START: Final = re.compile(r"(?:[Bb]earer |\ufeff)?(?:eyJ|eyA|ewo|ew0)[\w=-]{12,}\.", re.ASCII)
 _INT_MIN: Final = -(1 << 63)
 _INT_MAX: Final = (1 << 63) - 1
 
@@ -58,7 +58,7 @@ class ConnectOptions(Struct, frozen=True, kw_only=True):
 
 
 def looks_like_jwt(text: str) -> bool:
-    """Return whether the text starts with a JSON object in base64 and a dot."""
+    """Return whether the text starts with a JSON object in base64 and a dot, or with a common mistake before that."""
     return _JWT_START.match(text) is not None
 
 

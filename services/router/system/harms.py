@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from services.router.auth.directory import UserKind
 from services.router.connections.history import ClosedConnection
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
 from services.router.lifecycle.core import RouterCore
@@ -39,6 +40,8 @@ class RouterHarms:
         """Count the close of a client or a leafnode, if the router has forced it."""
         if (cause := CLOSE_CAUSES.get(closed.reason)) is not None:
             client = decode_metadata(closed.metadata)
+            if closed.reason is CloseReason.AUTHENTICATION_EXPIRED and client.user_kind is UserKind.ISSUER:
+                return  # Such tokens are meant to be short-lived. A client that cannot renew its token fails to log in.
             detail = f"{_describe(client)}: {closed.reason_text}"
             self._counts.add(cause, time.time(), account=client.account, detail=detail)
 

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from services.shared.client.credentials import Login, load_login, load_tls, wants_tls
+from services.shared.client.credentials import Login, load_login, load_tls, renew_token, wants_tls
 from services.shared.client.errors import CommandError
 from services.shared.client.handshake import (
     Dial,
@@ -159,6 +159,8 @@ class Client:
             except HandshakeError as error:
                 return f"the local node: {error}"
             return ""
+        if self.info.server_id and not self.servers.login:
+            self._login = renew_token(self._login, self.settings)
         deadline_s = clock() + max(CONNECT_S, self._timeout_s)
         for remaining in range(len(self._addresses), 0, -1):
             if (left_s := deadline_s - clock()) <= 0:

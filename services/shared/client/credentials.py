@@ -66,6 +66,14 @@ def load_login(settings: ConnectionSettings, url_login: Sequence[str]) -> Login:
     )
 
 
+def renew_token(login: Login, settings: ConnectionSettings) -> Login:
+    """Read a token's file again, because a token of an identity provider expires. A pipe can be read only once."""
+    scheme, _, path = settings.token.partition("://")
+    if login.token and scheme == "file" and os.path.isfile(_expand(path)):
+        return msgspec.structs.replace(login, token=_resolve_text(settings.token) or login.token)
+    return login
+
+
 def parse_credentials(text: str) -> Login:
     """Read the text of a credentials file, or a user's nkey seed. Unlike a setting, it cannot name a file."""
     inline = f"{text}\n"

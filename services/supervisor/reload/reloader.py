@@ -68,7 +68,8 @@ class Reloader:
             from services.supervisor.reload.certificates import check_changed_files  # Lazy import: needs TLS.
 
             check_changed_files(reloaded.options, in_use=self.options, wall_ns=wall_ns)
-        if reloaded.options != self.options:
+        # The files of issuers can change while the options stay the same.
+        if reloaded.options != self.options or reloaded.options.fleet.issuers:
             self._check_roles(reloaded.options)
         if reloaded.options.log != self.options.log:
             try:

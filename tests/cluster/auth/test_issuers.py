@@ -6,11 +6,15 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 
 import nats
 import pytest
 import trio
 
+from services.shared.client.client import connect
+from services.shared.client.errors import CommandError
+from services.shared.client.settings import ConnectionSettings
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.console import ConsoleClient, problems, until_problem
 from tests.kit.eventually import eventually, every, pace
@@ -58,9 +62,9 @@ def start(text, **options):
     return running_server(ServerKind.NATSFLEET, config=text, **options)
 
 
-async def answer_to(server, token, **connect):
+async def answer_to(server, token, **options):
     async with raw_client(server) as client:
-        await client.send_connect(verbose=False, auth_token=token, **connect)
+        await client.send_connect(verbose=False, auth_token=token, **options)
         await client.send(b"PING\r\n")
         return await client.next_item(within_s=30)
 
@@ -92,10 +96,10 @@ async def test_large_token_logs_in_everywhere_and_shows_nowhere(provider, login,
             assert (await office.expect_message()).subject == "orders.till7.new"
             await client.send(b"PUB orders.till8.new 0\r\n\r\n")
             await client.expect_err('Permissions Violation for Publish to "orders.till8.new"')
-        for connect in (mqtt3, mqtt5):
-            await (await connect(server, user="any", password=token)).publish("orders/till7/mqtt")
+        for mqtt in (mqtt3, mqtt5):
+            await (await mqtt(server, user="any", password=token)).publish("orders/till7/mqtt")
             assert (await office.expect_message()).subject == "orders.till7.mqtt"
-            assert (await connect.attempt(server, user="any", password=wrong)).code != 0
+            assert (await mqtt.attempt(server, user="any", password=wrong)).code != 0
         assert (await mqtt3.attempt(server, user=token)).code != 0
         console = ConsoleClient(server)
         assert (await console.try_login(token=token)).json()["user"] == "till7"
@@ -194,7 +198,10 @@ async def renew_token(server, tokens):
 
 
 async def test_expiry_waits_for_the_response_and_clients_reconnect(provider, login, mqtt5):
-    async with start(config(provider, "{ account: SHOP }") + mqtt_config()) as server, trio.open_nursery() as nursery:
+    async with (
+        start(config(provider, "{ account: SHOP }") + mqtt_config(), monitoring=True) as server,
+        trio.open_nursery() as nursery,
+    ):
         office = await login(server, **OFFICE)
         await office.subscribe("help")
         await mqtt5(server, user="any", password=provider.token())  # The first one creates the MQTT streams.
@@ -223,6 +230,8 @@ async def test_expiry_waits_for_the_response_and_clients_reconnect(provider, log
         await client.expect_err_and_close("User Authentication Expired")
         assert await answer_to(server, token) == REFUSED
         assert "the token expired at" in server.log_text()
+        metrics = (await get(server, "/metrics")).text
+        assert 'cause="login"' in metrics and "credentials_ended" not in metrics, "an expiry is no harm"
 
 
 async def test_reload_applies_rules_to_open_connections(provider, login):
@@ -331,3 +340,49 @@ async def test_keycloak_example(provider, tmp_path, login):
 def test_router_loads_no_library_for_issuers_without_them():
     code = "import sys, services.router.server, services.router.dry_run; print({'jwt', 'httpx'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_files_may_have_a_byte_order_mark(provider, natsfleet, tmp_path, encoding):
+    provider.bearer_token = "secret"
+    for name, text in (("keys", key_set(*provider.keys)), ("bearer", "secret\r\n"), ("token", provider.token())):
+        (tmp_path / name).write_text(text, encoding=encoding)
+    from_file = config(provider).replace(f'ca_file: "{provider.ca_file}"', f'keys_file: "{tmp_path}/keys"')
+    for text in (from_file, config(provider, more=f'bearer_token_file: "{tmp_path}/bearer"')):
+        (tmp_path / "nats.conf").write_text(text)
+        await natsfleet.run("token", "-c", str(tmp_path / "nats.conf"), str(tmp_path / "token"))
+
+
+async def test_command_shows_an_empty_allow_list_and_a_short_control_line(provider, natsfleet, tmp_path):
+    rule = "{ account: SHOP, permissions: { publish: [] } }"
+    (path := tmp_path / "nats.conf").write_text(config(provider, rule) + "max_control_line: 256")
+    output = (await natsfleet.run("token", "-c", str(path), stdin=provider.token().encode(), fails=True)).text
+    assert "publish allow: nothing" in output and "max_control_line" in output.partition("Refused")[2]
+
+
+async def test_reload_with_a_damaged_keys_file_is_rejected(provider):
+    text = config(provider).replace(f'ca_file: "{provider.ca_file}"', 'keys_file: "$FOLDER/keys"')
+    async with start(text, files={"keys": key_set(*provider.keys)}) as server:
+        (server.folder / "keys").write_text("{")
+        server.signal(signal.SIGHUP)
+        await eventually(lambda: "Failed to reload server configuration" in server.log_text(), within_s=30)
+        assert await answer_to(server, provider.token()) == PONG
+
+
+async def test_tool_reads_its_token_file_again_when_it_reconnects(provider, tmp_path):
+    async def outlive_first_token(server):
+        settings = ConnectionSettings(url=f"nats://127.0.0.1:{server.client_port}", token=f"file://{tmp_path}/token")
+        (tmp_path / "token").write_text(provider.token(sub="first"))
+        async with connect(settings) as client:
+            (tmp_path / "token").write_text(provider.token(sub="second"))
+            server.write_config(config(provider, "{ claims: { sub: first }, account: OTHER }, { account: SHOP }"))
+            server.signal(signal.SIGHUP)
+
+            async def is_second():
+                with suppress(CommandError):
+                    return b'"second"' in (await client.request("$SYS.REQ.USER.INFO", b"")).payload
+
+            return await eventually(is_second, within_s=30)
+
+    async with start(config(provider, "{ account: SHOP }")) as server:
+        assert await trio.to_thread.run_sync(asyncio.run, outlive_first_token(server))

@@ -240,3 +240,35 @@ async def test_message_that_fills_max_payload_crosses_a_leafnode_without_its_sta
         await near.send(encode_publish("big", b"x" * 1000) + encode_publish("big", b"small"))
         assert [read_stamps(await near.expect_message()) for _ in range(2)] == [["account=$G"]] * 2
         assert [read_stamps(await far.expect_message()) for _ in range(2)] == [[], ["account=$G"]]
+
+
+async def test_schedule_that_samples_a_subject_publishes_as_its_own_author(server):
+    async with jetstream_client(server, "office") as office, jetstream_client(server, "till") as till:
+        await office.create_stream("S", allow_msg_schedules=True)
+        await office.publish("S.source", b"approved")
+        await till.publish(
+            "S.plan", b"", "Nats-Schedule: @every 1s", "Nats-Schedule-Source: S.source", "Nats-Schedule-Target: S.job"
+        )
+        await eventually(lambda: office.try_api("STREAM.MSG.GET.S", last_by_subj="S.job"), within_s=30)
+        job = next(each for each in await read_stream(office, "S") if each.subject == "S.job")
+        assert (job.payload, read_stamps(job)) == (b"approved", [TILL])
+
+
+async def test_stamp_does_not_count_against_max_msg_size(server):
+    async with jetstream_client(server, "till") as till:
+        await till.create_stream("S", max_msg_size=30)
+        await till.api("STREAM.CREATE.MIRROR", name="MIRROR", mirror={"name": "S"}, max_msg_size=30)
+        for headers, room in (((), 30), (("A: b",), 30 - len(header_block("A: b")))):
+            assert "error" not in await till.publish("S.a", b"x" * room, *headers)
+            assert (await till.publish("S.a", b"x" * (room + 1), *headers))["error"]["err_code"] == 10054
+        await till.wait_for_messages("MIRROR", 2)
+
+
+async def test_response_that_echoes_the_stamp_can_fill_max_payload(server, dial):
+    """nats-py's `respond` sends the headers of the request back."""
+    till, echo = await connect(dial, server, "till"), header_block(f"{NAME}: account=APP&user=office")
+    await till.subscribe("own")
+    await till.send(encode_publish("own", b"x" * till.info["max_payload"], echo))
+    assert read_stamps(await till.expect_message()) == [TILL]
+    await till.send(encode_publish("own", b"x" * (till.info["max_payload"] + 1), echo))
+    await till.expect_err_and_close("Maximum Payload Violation")

@@ -1,6 +1,7 @@
 //! Parses and dispatches client frames.
 
 use crate::engine::rate_limits::Verdict;
+use crate::engine::stamps::parse_oversized;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed};
@@ -54,7 +55,14 @@ impl Engine {
         while at < buffer.len() {
             let Self { batch, conns, accounts, subs, .. } = self;
             at = batch.publish(conns, accounts, subs, slot, (buffer, at), &limits).unwrap_or(at);
-            match next_frame(buffer.get(at..).unwrap_or(&[]), &limits) {
+            let rest = buffer.get(at..).unwrap_or(&[]);
+            let parsed = match next_frame(rest, &limits) {
+                Parsed::Error(ParseError::Payload(bytes)) => {
+                    parse_oversized(rest, &limits, bytes, self.stamp_of(slot).is_some())
+                }
+                parsed => parsed,
+            };
+            match parsed {
                 Parsed::Frame(frame, used) => {
                     if matches!(&frame, Frame::Publish(p) if !p.reply.is_empty() && self.awaits_new_stream(slot, p, now_ns))
                     {

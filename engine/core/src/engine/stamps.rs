@@ -7,12 +7,15 @@
 use crate::connections::Conn;
 use crate::engine::Engine;
 use crate::mqtt::session::Parts;
-use crate::protocol::client::Publish;
-use crate::protocol::publisher_header::{may_have_stamp, write_restamped, Stamp};
+use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed, Publish};
+use crate::protocol::publisher_header::{may_have_stamp, stamp_bytes, write_restamped, Stamp};
 use crate::protocol::server::RoutedMessage;
 
 /// The buffer for header blocks is shrunk to this capacity after a large one.
 const BLOCK_RETAINED_BYTES: usize = 4096;
+
+/// More than the stamp of any real user.
+const ECHOED_BYTES_MAX: u64 = 8192;
 
 /// An account whose messages are stamped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +37,21 @@ pub(super) struct Stamps {
 pub(super) fn has_unverified_stamp(conn: &Conn, message: &RoutedMessage<'_>) -> bool {
     let block = message.header_bytes.and_then(|bytes| message.body.get(..bytes));
     block.is_some_and(|block| !conn.verifies_stamps() && may_have_stamp(block))
+}
+
+/// Parses a client's publish of `bytes`, which exceed its limit. In a stamped account it may do so by the size of a stamp,
+/// because some libraries send the headers of a request back with the response.
+#[cold]
+pub(super) fn parse_oversized<'a>(input: &'a [u8], limits: &Limits, bytes: u64, is_stamped: bool) -> Parsed<'a> {
+    let (excess, refused) = (bytes - limits.payload_max, Parsed::Error(ParseError::Payload(bytes)));
+    if !is_stamped || excess > ECHOED_BYTES_MAX || !input.first().is_some_and(|verb| verb.eq_ignore_ascii_case(&b'H')) {
+        return refused;
+    }
+    let echoed = |p: &Publish<'_>| stamp_bytes(p.body.get(..p.header_bytes.unwrap_or(0)).unwrap_or(&[])) as u64;
+    match next_frame(input, &Limits { payload_max: bytes, ..*limits }) {
+        Parsed::Frame(Frame::Publish(p), _) if echoed(&p) < excess => refused,
+        parsed => parsed,
+    }
 }
 
 impl Engine {

@@ -9,7 +9,7 @@ pub mod errors;
 mod gateway_reply;
 pub mod hold;
 mod message;
-pub(crate) mod publisher_header;
+pub mod publisher_header;
 pub(crate) mod quote;
 pub mod requester_header;
 pub mod server;

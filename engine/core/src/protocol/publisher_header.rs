@@ -3,10 +3,12 @@
 //! Its value is a URL query string such as `account=SHOP&user=till7`. The control plane encodes both parts of it: the
 //! account's once, and the connection's at its login.
 
+use crate::protocol::header_fields;
 use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 use crate::protocol::trace_headers::is_empty_block;
 
-pub(crate) const NAME: &[u8] = b"Natsfleet-Publisher";
+/// The name, as the server writes it.
+pub const NAME: &str = "Natsfleet-Publisher";
 const HYPHEN_AT: usize = "Natsfleet".len();
 
 /// The value of a stamp, in two parts.
@@ -24,7 +26,7 @@ impl Stamp<'_> {
 
 /// Whether some client library would take a header of this name for the stamp.
 pub(crate) fn is_stamp(name: &[u8]) -> bool {
-    name.trim_ascii().eq_ignore_ascii_case(NAME)
+    name.trim_ascii().eq_ignore_ascii_case(NAME.as_bytes())
 }
 
 /// Returns false if no parser can find a stamp in the block, however malformed that is.
@@ -32,7 +34,7 @@ pub(crate) fn is_stamp(name: &[u8]) -> bool {
 pub(crate) fn may_have_stamp(block: &[u8]) -> bool {
     let candidate = |hyphen: usize| block.get(hyphen.checked_sub(HYPHEN_AT)?..)?.get(..NAME.len());
     block.len() >= NAME.len()
-        && memchr::memchr_iter(b'-', block).filter_map(candidate).any(|text| text.eq_ignore_ascii_case(NAME))
+        && memchr::memchr_iter(b'-', block).filter_map(candidate).any(|text| text.eq_ignore_ascii_case(NAME.as_bytes()))
 }
 
 /// Replaces `out` with the block that has `stamp` as its only stamp, or with nothing if no header remains. Malformed
@@ -43,7 +45,7 @@ pub(crate) fn write_restamped(block: &[u8], stamp: Option<Stamp<'_>>, out: &mut 
     let block = if may_have_stamp(status) { &[] } else { block };
     push_well_formed(block, |name, _| !is_stamp(name), out);
     if let Some(Stamp { account, login }) = stamp {
-        [NAME, b": ", account, login, LINE_END].into_iter().for_each(|part| out.extend_from_slice(part));
+        [NAME.as_bytes(), b": ", account, login, LINE_END].into_iter().for_each(|part| out.extend_from_slice(part));
     }
     out.extend_from_slice(LINE_END);
     if is_empty_block(out) {
@@ -55,6 +57,16 @@ pub(crate) fn write_restamped(block: &[u8], stamp: Option<Stamp<'_>>, out: &mut 
 pub(crate) fn restamp(block: &mut Vec<u8>, stamp: Option<Stamp<'_>>) {
     if !block.is_empty() && (stamp.is_some() || may_have_stamp(block)) {
         write_restamped(&std::mem::take(block), stamp, block);
+    }
+}
+
+/// Returns how many bytes a stamp that a server has written adds to a message with this block.
+pub fn stamp_bytes(block: &[u8]) -> usize {
+    let Some((_, value)) = header_fields(block).find(|(name, _)| *name == NAME.as_bytes()) else { return 0 };
+    let line_bytes = NAME.len() + ": ".len() + value.len() + LINE_END.len();
+    match block.len() == line_bytes + "NATS/1.0\r\n\r\n".len() {
+        true => block.len(),
+        false => line_bytes.min(block.len()),
     }
 }
 

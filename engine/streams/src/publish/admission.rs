@@ -126,7 +126,7 @@ impl Candidate<'_> {
             && !(config.sealed || config.allow_msg_counter || config.discard == Discard::New)
             && contents.size_of(message) <= RECORD_BYTES_MAX
         {
-            return check_message_size(message, config).map(|()| Admission::Accepted(StoreDirectives::default()));
+            return check_message_size(message, ctx).map(|()| Admission::Accepted(StoreDirectives::default()));
         }
         let checks = match self.staged {
             _ if !ctx.format.has(Rule::ORDERED_ADMISSION) => format1::CHECKS,
@@ -149,7 +149,7 @@ impl Candidate<'_> {
         for check in checks {
             match check {
                 Check::Sealed => require(!config.sealed, ErrorCode::StreamSealed)?,
-                Check::MessageSize => check_message_size(message, config)?,
+                Check::MessageSize => check_message_size(message, ctx)?,
                 Check::RecordSize if contents.size_of(message) > RECORD_BYTES_MAX => {
                     return Err(ApiError::new(ErrorCode::StoreFailed, "message too large"));
                 }
@@ -220,7 +220,7 @@ impl Candidate<'_> {
             }
         }
         if headers.schedules && self.staged.is_none() && config.num_replicas <= 1 && ctx.format.has(Rule::SCHEDULES) {
-            check_message_size(&directives.rewrite(message), config)?; // with the added rollup header
+            check_message_size(&directives.rewrite(message), ctx)?; // with the added rollup header
         }
         Ok(Admission::Accepted(directives))
     }
@@ -243,7 +243,7 @@ impl Candidate<'_> {
         let counter = counter.ok_or(ErrorCode::CounterBroken)?;
         directives.headers = counter.add_sources(self.message.headers);
         directives.payload = Some(counter.payload_after(increment));
-        check_message_size(&directives.rewrite(self.message), ctx.config)
+        check_message_size(&directives.rewrite(self.message), ctx)
     }
 
     fn check_schedule(

@@ -50,7 +50,7 @@ impl AtomicBatches {
     ) -> Result<PublishOutcome, ApiError> {
         let id = publish_headers.batch.unwrap_or_default();
         if ctx.format.has(Rule::STRICT_BATCHES) {
-            check_before_batch(message, ctx.config)?;
+            check_before_batch(message, ctx)?;
         }
         require(ctx.config.allow_atomic, ErrorCode::AtomicDisabled)?;
         require((1..=ID_BYTES_MAX).contains(&id.len()), ErrorCode::AtomicIdInvalid)?;

@@ -246,7 +246,7 @@ impl FastBatches {
         if !ctx.format.has(Rule::STRICT_BATCHES) {
             return format1::publish_fast(&mut self.batches, message, publish_headers, ingest, contents, ctx);
         }
-        check_before_batch(message, ctx.config)?;
+        check_before_batch(message, ctx)?;
         require(ctx.config.allow_batched, ErrorCode::BatchDisabled)?;
         let parsed = parse_reply(state, ctx.format).filter(BatchReply::has_valid_seq);
         let parsed = parsed.ok_or(ErrorCode::BatchPatternInvalid)?;

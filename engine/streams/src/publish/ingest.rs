@@ -235,7 +235,7 @@ impl Ingest {
         if !config.mirror.is_null() || config.allow_msg_counter {
             return reject("a mirror or counter stream cannot store dead letters");
         }
-        check_message_size(letter, config)?;
+        check_message_size(letter, ctx)?;
         if config.max_bytes > 0 && size as i64 > config.max_bytes {
             return reject("the message is larger than max_bytes");
         }

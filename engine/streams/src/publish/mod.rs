@@ -41,7 +41,7 @@ use records::PublisherRecord;
 
 pub(crate) use admission::RECORD_BYTES_MAX;
 pub(crate) use counters::BigInt;
-pub(crate) use validation::{check_discard_new, removed_by_marker, StagedTotals};
+pub(crate) use validation::{check_discard_new, check_message_size, removed_by_marker, StagedTotals};
 
 /// What would happen to a message that is published now, outside a batch.
 pub(crate) struct DryRun {

@@ -10,13 +10,14 @@ use natsfleet_core::subjects::subject::{is_valid_literal, matches};
 use super::records::PublisherRecord;
 use crate::api::StreamConfig;
 use crate::encoding::binary::{Reader, Writer};
-use crate::encoding::headers::{parse_ttl_as, push_line, push_without};
+use crate::encoding::headers::{find_header, parse_ttl_as, push_line, push_without};
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::schedule::{find_zone, Firing, ScheduleHeaders, HEADER_PREFIX, PURGE};
 use crate::store::{BlockStorage, Store, Unfinished};
 use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::protocol::publisher_header::NAME as STAMP;
 
 /// Maximum number of schedules that fire in one entry.
 const FIRINGS_MAX: usize = 4096;
@@ -149,15 +150,22 @@ fn push_firing(
             || matches!(name, b"Nats-Msg-Id" | b"Nats-TTL" | b"Nats-Rollup")
     };
     let mut headers = Vec::new();
-    push_without(&mut headers, content.headers, is_directive, |out| {
-        push_line(out, "Nats-Scheduler", &subject);
-        push_line(out, "Nats-Schedule-Next", next.as_ref().map_or(PURGE, String::as_bytes));
-        for (name, value) in [("Nats-TTL", schedule.ttl), ("Nats-Rollup", schedule.rollup)] {
-            if let Some(value) = value {
-                push_line(out, name, value);
+    // The schedule's author publishes the message, even if the content is another user's.
+    push_without(
+        &mut headers,
+        content.headers,
+        |name| is_directive(name) || name == STAMP.as_bytes(),
+        |out| {
+            find_header(&definition, STAMP).into_iter().for_each(|stamp| push_line(out, STAMP, stamp));
+            push_line(out, "Nats-Scheduler", &subject);
+            push_line(out, "Nats-Schedule-Next", next.as_ref().map_or(PURGE, String::as_bytes));
+            for (name, value) in [("Nats-TTL", schedule.ttl), ("Nats-Rollup", schedule.rollup)] {
+                if let Some(value) = value {
+                    push_line(out, name, value);
+                }
             }
-        }
-    });
+        },
+    );
     // The header is what advances the schedule. If it cannot carry the subject, as with a leading form feed that is
     // trimmed, the same occurrence would fire without end.
     ScheduleHeaders::parse(&headers).scheduler.filter(|&scheduler| scheduler == subject)?;

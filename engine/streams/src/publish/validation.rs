@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::counters::Counter;
-use crate::api::{require, ApiError, Discard, StreamConfig};
+use crate::api::{require, ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{fields, PublishHeaders};
 use crate::entry::{InboundMessage, SUBJECT_BYTES_MAX};
 use crate::formats::{Format, Rule};
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::protocol::publisher_header::stamp_bytes;
 
 /// Totals of the preceding messages in the same atomic batch.
 #[derive(Debug, Default)]
@@ -72,9 +73,11 @@ pub(super) enum Rollup {
 }
 
 #[inline]
-pub(super) fn check_message_size(message: &InboundMessage<'_>, config: &StreamConfig) -> Result<(), ApiError> {
-    let size = (message.headers.len() + message.payload.len()) as i64;
-    require(config.max_msg_size < 0 || size <= config.max_msg_size, ErrorCode::MessageTooLarge)
+pub(crate) fn check_message_size(message: &InboundMessage<'_>, ctx: &StreamContext<'_>) -> Result<(), ApiError> {
+    let (size, size_max) = (message.headers.len() + message.payload.len(), ctx.config.max_msg_size);
+    let fits = |size: usize| size_max < 0 || size as i64 <= size_max;
+    let fits_unstamped = || ctx.format.has(Rule::UNCOUNTED_STAMPS) && fits(size - stamp_bytes(message.headers));
+    require(fits(size) || fits_unstamped(), ErrorCode::MessageTooLarge)
 }
 
 /// Checks a subject after the stream's transform.
@@ -85,9 +88,9 @@ pub(super) fn check_subject_size(message: &InboundMessage<'_>, format: Format) -
 }
 
 /// The checks that reject a message of a batch without affecting the batch.
-pub(super) fn check_before_batch(message: &InboundMessage<'_>, config: &StreamConfig) -> Result<(), ApiError> {
-    require(!config.sealed, ErrorCode::StreamSealed)?;
-    check_message_size(message, config)
+pub(super) fn check_before_batch(message: &InboundMessage<'_>, ctx: &StreamContext<'_>) -> Result<(), ApiError> {
+    require(!ctx.config.sealed, ErrorCode::StreamSealed)?;
+    check_message_size(message, ctx)
 }
 
 pub(super) fn parse_rollup(

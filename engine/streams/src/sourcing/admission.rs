@@ -8,7 +8,7 @@ use super::SourcedMessage;
 use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{find_header, parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
-use crate::publish::{check_discard_new, Ingest, StagedTotals, RECORD_BYTES_MAX};
+use crate::publish::{check_discard_new, check_message_size, Ingest, StagedTotals, RECORD_BYTES_MAX};
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -74,7 +74,7 @@ pub(super) fn store(
         (message.headers, message.payload) = (&counter.headers, &counter.payload);
     }
     let may_purge = config.allow_rollup_hdrs && !config.deny_purge;
-    check_limits(&message, may_purge && headers.rollup.is_some(), contents.store_mut(), config)?;
+    check_limits(&message, may_purge && headers.rollup.is_some(), contents.store_mut(), ctx)?;
 
     let ttl = headers.ttl.filter(|_| config.allow_msg_ttl).and_then(parse_ttl).unwrap_or(Ttl::StreamDefault);
     let now_ns = ctx.time_ns;
@@ -98,11 +98,11 @@ fn check_limits(
     message: &InboundMessage<'_>,
     rolls_up: bool,
     store: &mut Store<impl BlockStorage>,
-    config: &StreamConfig,
+    ctx: &StreamContext<'_>,
 ) -> Result<(), Rejection> {
-    let InboundMessage { subject, headers, payload, .. } = *message;
+    let (InboundMessage { subject, headers, payload, .. }, config) = (*message, ctx.config);
     let size = store.message_size(subject.len(), headers.len(), payload.len());
-    if size > RECORD_BYTES_MAX || (0..(headers.len() + payload.len()) as i64).contains(&config.max_msg_size) {
+    if size > RECORD_BYTES_MAX || check_message_size(message, ctx).is_err() {
         Err(Rejection::Invalid(ErrorCode::MessageTooLarge.into()))
     } else if fits(subject, size, rolls_up, store, config) {
         Ok(())

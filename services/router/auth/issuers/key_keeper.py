@@ -58,6 +58,10 @@ class KeyKeeper:
     def problem(self) -> UnreachableIssuer | None:
         return self._failure if self._failures >= FAILURES_MIN else None
 
+    def take_failures(self, earlier: KeyKeeper) -> None:
+        """Continue the count of the keeper before a reload, so that a reload does not end the problem."""
+        self._failures, self._failure = earlier._failures, earlier._failure
+
     def stop(self) -> None:
         self._scope.cancel()
         self._waiting.unpark_all()

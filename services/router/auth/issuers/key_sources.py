@@ -22,9 +22,11 @@ from services.shared.config.options.tls import TlsOptions
 from services.shared.files.atomic_write import CorruptFileError, read_checksummed, write_checksummed
 from services.shared.net.https import build_client_context, describe_http_error
 from services.shared.net.tls_files import load_roots
+from services.shared.wire.text_files import TextEncodingError, decode_text
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
-FETCH_TIMEOUT_S: Final = 5.0
+FETCH_TIMEOUT_S: Final = 15.0
+"""For the discovery document and the key set together."""
 _DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
 
 
@@ -48,9 +50,11 @@ def read_issuer_files(issuer: IssuerOptions) -> KeySet:
 def _read_file(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
-            return file.read(DOCUMENT_BYTES_MAX + 1)
+            return decode_text(file.read(DOCUMENT_BYTES_MAX + 1)).encode()
     except OSError as error:
         raise KeySetError(describe_os_error(error, path)) from None
+    except TextEncodingError as error:
+        raise KeySetError(f"{path}: {error}") from None
 
 
 def _read_bearer_token(source: KeySource) -> bytes:

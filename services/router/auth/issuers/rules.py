@@ -89,8 +89,9 @@ class _ClaimValues:
         self._claims = claims
 
     def evaluate(self, placeholder: re.Match[str]) -> Sequence[str]:
-        found = as_list(find_claim(self._claims, parse_claim_path(placeholder[1])))
+        claim = find_claim(self._claims, parse_claim_path(placeholder[1]))
+        found = [each for each in as_list(claim) if each not in ("", None)]
         texts = [str(each) for each in found if type(each) in (str, int)]
-        if len(texts) < len(found) or any(not text or REPLACEMENT_CHARACTER in text for text in texts):
+        if len(texts) < len(found) or any(REPLACEMENT_CHARACTER in text for text in texts):
             return ()  # Leaving out only some values would weaken a deny list.
         return list(map(encode_subject_token, texts))

@@ -69,6 +69,8 @@ class IssuerService:
                 on_fetched=partial(self._save, issuer),
                 log=self._log,
             )
+            if issuer.url in previous:
+                keeper.take_failures(previous[issuer.url])
             self._running[issuer.url] = keeper
             self._nursery.start_soon(keeper.run, name="issuer keys")
         for keeper in previous.values():

@@ -14,7 +14,7 @@ use crate::imports::{
 };
 use crate::monitoring::{Event, Responder};
 use crate::protocol::client::Publish;
-use crate::protocol::publisher_header::without_stamp;
+use crate::protocol::publisher_header::stamp_bytes;
 use crate::protocol::trace_headers::{with_destination, with_trace_disabled, DISABLED};
 use crate::protocol::{ConnKind, GatewayReply, Message};
 use crate::routing::report_latency;
@@ -363,7 +363,7 @@ impl Engine {
         let (account, now_ns) = (message.account, message.now_ns);
         // An empty response ends a streamed response, but an empty stored message must not end a pull request.
         let (block, payload) = message.parts();
-        let is_only_stamped = payload.is_empty() && without_stamp(block).is_some_and(|rest| rest.is_empty());
+        let is_only_stamped = payload.is_empty() && stamp_bytes(block) == block.len();
         let bytes = if is_only_stamped { 0 } else { message.body.len() } + usize::from(is_delivery(message.reply));
         let found = self.services.responses.match_response(account, message.subject, bytes, now_ns);
         let Some((id, mut response)) = found else { return 0 };

@@ -78,7 +78,7 @@ pub(crate) fn will(will: &Will<'_>, stamp: Option<&[u8]>) -> Vec<u8> {
         body.extend_from_slice(&1u16.to_be_bytes());
     }
     let is_kept = |(id, value): &(u8, Value<'_>)| *id != WILL_DELAY && value.as_stamp().is_none();
-    let stamp = stamp.map(|stamp| (USER_PROPERTY, Value::Pair(publisher_header::NAME, stamp)));
+    let stamp = stamp.map(|stamp| (USER_PROPERTY, Value::Pair(publisher_header::NAME.as_bytes(), stamp)));
     for (id, value) in will.properties.iter().filter(is_kept).chain(stamp) {
         push_property(&mut properties, id, value);
     }

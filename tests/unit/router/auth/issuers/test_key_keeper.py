@@ -76,3 +76,11 @@ async def test_outage_keeps_keys_and_becomes_problem(autojump_clock, keeper, pro
     provider.key_ids = ["new"]
     await pace(31, why="the longest pause between two attempts")
     assert keeper.problem is None and not keeper.keys.has("old")
+
+
+async def test_problem_outlasts_a_reload(autojump_clock, keeper, provider):
+    provider.key_ids = []
+    await pace(400, why="several fetches fail")
+    successor = KeyKeeper("https://id", keeper.keys, refresh_s=300, fetch=provider.fetch, on_fetched=None, log=Mock())
+    successor.take_failures(keeper)
+    assert successor.problem == keeper.problem is not None

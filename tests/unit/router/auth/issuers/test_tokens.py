@@ -150,12 +150,23 @@ def test_encoding_can_be_undone(value):
     assert unquote(token) == value
 
 
-@pytest.mark.parametrize("team", [None, "", [], ["a", ""], ["a", None], {"a": 1}, True, 1.5, "\ud800", "\ud801"])
+@pytest.mark.parametrize("team", [None, "", [], ["", None], ["a", 1.5], {"a": 1}, True, 1.5, "\ud800", "\ud801"])
 def test_unusable_claim_grants_nothing(team):
     allowing = build_directory('{ account: SHOP, permissions: { publish: "teams.{{team}}" } }')
     assert log_in(sign(team=team), allowing).permissions.publish.deny == (">",)
     denying = build_directory('{ account: SHOP, permissions: { publish: { deny: "teams.{{team}}" } } }')
     assert "names a claim that is missing" in log_in(sign(team=team), denying).log_text
+
+
+def test_empty_entry_of_a_list_leaves_the_others():
+    for kind in ("allow", "deny"):
+        directory = build_directory(f'{{ account: SHOP, permissions: {{ publish: {{ {kind}: "t.{{{{team}}}}" }} }} }}')
+        assert getattr(log_in(sign(team=["a", "", None]), directory).permissions.publish, kind) == ("t.a",)
+
+
+@pytest.mark.parametrize("prefix", ["Bearer ", "\ufeff"])
+def test_log_explains_text_before_a_token(prefix):
+    assert "the token is not a signed JWT" in log_in(prefix + sign()).log_text
 
 
 def test_lists_and_nested_claims_fill_templates():
