@@ -36,6 +36,7 @@ _PATTERNS = (
     r"test_monitoring_options\.py::.*\[(?!console\.require_login)",
     r"test_mqtt\.py::test_acknowledged_messages_survive_kills_and_sessions_move",
     r"test_new_address\.py|test_dead_node_is_removed_without_a_spare_one",
+    r"test_node_whose_url_fails_over_to_another_is_started_again",
     r"test_production\.py",
     r"test_simultaneous_drills_are_each_named_in_time|test_healthy_cluster_raises_nothing",
     r"test_spans\.py::.*\[collector\]",

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -27,6 +28,7 @@ from tests.operations.host import (
     message_count,
     nats,
     run,
+    tcp_server,
     versions,
     write_program,
 )
@@ -61,6 +63,39 @@ def add_stream(name, *flags, **options):
 
 def test_script_needs_only_the_standard_library():
     assert "--rollback" in run(sys.executable, "-IS", ROLLING_UPGRADE, "--help")
+
+
+def test_script_outside_a_checkout_names_the_installed_command(tmp_path):
+    [line] = run(sys.executable, "-IS", shutil.copy(ROLLING_UPGRADE, tmp_path), "--help", fails=True).splitlines()
+    assert "natsfleet rolling-upgrade" in line
+
+
+def test_urls_that_need_a_login_are_checked_before_a_node_stops(host, tmp_path):
+    def apply(*flags, fails=False):
+        return run(ROLLING_UPGRADE, "processes", "--apply", "--restart", *flags, cwd=tmp_path, fails=fails)
+
+    (tmp_path / "local").mkdir()
+    (tmp_path / "local/own.conf").write_text("fleet { console { require_login: true }, trust_local_programs: false }")
+    with plain_cluster(tmp_path, installed_build()):
+        swapped = ("--node=n1.pid=http://127.0.0.1:8223", "--node=n2.pid=http://127.0.0.1:8222")
+        assert "http://127.0.0.1:8223 is not the URL of n1.pid" in apply(*swapped, fails=True)
+        assert "lame duck" not in (tmp_path / "n1.log").read_text()
+        assert "other nodes, which this command leaves alone: n2, n3" in apply(NODE_FLAGS[0], "--dry-run")
+        (tmp_path / "local/new.conf").write_text("max_payload: $UNSET")
+        assert "the running node's environment" in apply(NODE_FLAGS[0], fails=True)
+
+
+def test_node_whose_url_fails_over_to_another_is_started_again(cluster):
+    def forward(link):
+        path = link.recv(4096).split()[1].decode()
+        page = own if (own := get_page(8222, path)).status else get_page(8223, path)
+        link.sendall(f"HTTP/1.0 {page.status} X\r\n\r\n{page.text}".encode())
+
+    with tcp_server(("127.0.0.1", 8300), forward):
+        node = "--node=n1.pid=http://127.0.0.1:8300"
+        output = run(ROLLING_UPGRADE, "processes", node, "--apply", "--restart", cwd=cluster, fails=True)
+    assert "is another node's URL; n1.pid runs again" in output
+    assert get_page(8222, "/healthz").status == 200
 
 
 def test_j15_upgrade_and_rollback_lose_nothing_under_load(cluster, build):
@@ -104,6 +139,7 @@ def test_broken_build_leaves_cluster_serving(cluster, expect_internal_error):
     broken = derived_build(cluster / "broken", broken_on="")
     output = roll(cluster, "--to", broken / "bin/natsfleet", "--timeout=60", fails=True)
     assert "n1.pid did not start" in output and versions() == [None, OLD, OLD]
+    assert "n1.pid is down" in output
     state = (cluster / "rolling-upgrade.json").read_text()
     assert "NODE_NAME" not in state, "no environment is stored"
     keeper = Path(f"/proc/{json.loads(state)['launches']['n1.pid']['keeper']['pid']}/environ")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from types import TracebackType
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+MISSING_VARIABLE: Final = "can not be found"
 
 
 class ConfigError(Exception):
@@ -12,6 +14,12 @@ class ConfigError(Exception):
 
 class ParseError(ConfigError):
     """A syntax error, undefined variable or failed include. Parsing stops at the first one."""
+
+
+def explain_missing_variable(text: str) -> str:
+    """Complete an error that a running node's variables have led to, if one of them is missing."""
+    hint = " in the running node's environment, which changes only when the node is started with another"
+    return text + hint * text.endswith(MISSING_VARIABLE)
 
 
 class NullSecretError(ParseError):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from services.shared.client.errors import CommandError
 from services.shared.process.command_line import add_json_option, command_parser
-from services.tools.command import lock_state_file, run_command
+from services.tools.command import lock_state_file, progress, run_command
 from services.tools.upgrade.checks import Tolerances
 from services.tools.upgrade.compose import Compose
 from services.tools.upgrade.deployment import Deployment, Node
@@ -26,7 +26,11 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("deployment", choices=("compose", "systemd", "processes"), help="how the nodes run")
     goal = parser.add_mutually_exclusive_group(required=True)
-    goal.add_argument("--to", metavar="BUILD", help="an image, a virtual environment, or a natsfleet executable")
+    goal.add_argument(
+        "--to",
+        metavar="BUILD",
+        help="compose: an image; systemd: a virtual environment; processes: a natsfleet executable",
+    )
     goal.add_argument(
         "--apply", action="store_true", help="keep the build, and apply changed settings and compose files"
     )
@@ -128,13 +132,24 @@ def _run(options: argparse.Namespace) -> Outcome:
             frozenset(options.allow_change),
         )
         rollout = Rollout(deployment, nodes, journal, tolerances, timeout_s=options.timeout)
-        if options.finalize:
-            return rollout.finalize(dry_run=options.dry_run)
-        if name := options.replace_secret or options.retire_secret or (options.rollback and journal.secret):
-            secret = SecretChange(name, rollout, deployment, journal)
-            if options.retire_secret:
-                return secret.retire(is_forced=name in options.allow_change, dry_run=options.dry_run)
-            return (secret.roll_back if options.rollback else secret.replace)(dry_run=options.dry_run)
-        if options.rollback:
-            return rollout.roll_back(dry_run=options.dry_run)
-        return rollout.change(options.to, restarts=options.restart, dry_run=options.dry_run)
+        try:
+            return _reach_goal(options, rollout, deployment, journal)
+        except (CommandError, OSError) as error:
+            raise CommandError(f"{error}\n{rollout.describe_stopped_node()}".strip()) from None
+        except KeyboardInterrupt:
+            if journal.replacing:
+                progress(f"{journal.replacing} was being replaced, and may be down.")
+            raise
+
+
+def _reach_goal(options: argparse.Namespace, rollout: Rollout, deployment: Deployment, journal: Journal) -> Outcome:
+    if options.finalize:
+        return rollout.finalize(dry_run=options.dry_run)
+    if name := options.replace_secret or options.retire_secret or (options.rollback and journal.secret):
+        secret = SecretChange(name, rollout, deployment, journal)
+        if options.retire_secret:
+            return secret.retire(is_forced=name in options.allow_change, dry_run=options.dry_run)
+        return (secret.roll_back if options.rollback else secret.replace)(dry_run=options.dry_run)
+    if options.rollback:
+        return rollout.roll_back(dry_run=options.dry_run)
+    return rollout.change(options.to, restarts=options.restart, dry_run=options.dry_run)

@@ -52,6 +52,7 @@ class Compose(Deployment):
     """
 
     has_shared_build = True
+    checks_in_running_environment = False
 
     def __init__(self) -> None:
         self._project = ComposeProject()

@@ -35,6 +35,7 @@ class Varz(TypedDict, total=False):
     http_port: int
     https_port: int
     http_base_path: str
+    http_req_stats: dict[str, int]
     tls_required: bool
     jetstream: _JetStream
 
@@ -65,6 +66,9 @@ class Deployment(ABC):
 
     An ordinary command then replaces at once all nodes that run another build, so a failed upgrade must be rolled back.
     """
+
+    checks_in_running_environment = True
+    """Whether `check_config` uses the variables of the running node, and not those of its next start."""
 
     @abstractmethod
     def resolve(self, node: Node, build: str) -> str:

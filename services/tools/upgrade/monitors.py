@@ -5,6 +5,8 @@ A change can make a URL useless, with `require_login` or another address. The ro
 
 from __future__ import annotations
 
+import json
+from collections.abc import Sequence
 from typing import Final
 
 from services.shared.client.errors import CommandError
@@ -16,6 +18,9 @@ from services.tools.upgrade.identity import parse_varz
 
 _ANSWERS: Final = (200, 503)
 _NEEDS_LOGIN: Final = 401
+_COUNTED_REQUESTS: Final = 20
+"""More than the health checks of other programs that a node is likely to get in the meantime."""
+LIVENESS_PAGE: Final = "/healthz?js-enabled-only=true"
 
 
 class Monitors:
@@ -34,9 +39,24 @@ class Monitors:
                 raise CommandError(f"{node.monitor_url} is not the monitoring URL of a server: {response.text[:200]}")
             if response.status != _NEEDS_LOGIN:
                 progress(f"{node.monitor_url} does not answer, so {node.handle} is asked on its own host")
-            self._unverified.add(node)
+            self.avoid_url(node)
             varz = self.fetch_varz(node)
+            if response.status == _NEEDS_LOGIN:
+                self._check_requests_arrive(node, varz)
         self._deployment.check_url(node, varz)
+
+    def _check_requests_arrive(self, node: Node, before: Varz) -> None:
+        """Check a URL that needs a login. `/healthz` needs none and names no server, but the node counts its requests."""
+        if all(probe(node.monitor_url + LIVENESS_PAGE).status in _ANSWERS for _ in range(_COUNTED_REQUESTS)):
+            old, new = (each.get("http_req_stats", {}).get("/healthz", 0) for each in (before, self.fetch_varz(node)))
+            if new - old < _COUNTED_REQUESTS:
+                raise CommandError(
+                    f"{node.monitor_url} is not the URL of {node.handle}, because another server answers"
+                )
+
+    def avoid_url(self, node: Node) -> None:
+        """Ask the node only on its own host from now on."""
+        self._unverified.add(node)
 
     def fetch(self, node: Node, path: str) -> Response:
         """Return a JSON page. If the node answers in neither way, the text has both reasons."""
@@ -65,6 +85,21 @@ class Monitors:
         if (verdict := self.fetch_verdict(node))["error"]:
             raise CommandError(f"{node.handle}: {verdict['error']}")
         return verdict["server"]
+
+    def list_other_nodes(self, nodes: Sequence[Node]) -> list[str]:
+        """Return the names of the other servers that these nodes have routes to, or none if a node does not answer."""
+        own, peers = set[str](), dict[str, str]()
+        for node in nodes:
+            if (response := self.fetch(node, "/routez")).status != 200:
+                return []
+            page = json.loads(response.text)
+            own.add(page["server_id"])
+            peers |= {route["remote_id"]: route["remote_name"] for route in page.get("routes") or ()}
+        return sorted(name for server_id, name in peers.items() if server_id not in own)
+
+    def is_answering(self, node: Node) -> bool:
+        """Return whether the node's monitor runs, whatever the node's health."""
+        return self.fetch(node, LIVENESS_PAGE).status in _ANSWERS
 
     def find_health_problem(self, node: Node) -> str:
         """Return why the node is not healthy, or an empty string."""

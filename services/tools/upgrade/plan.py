@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Literal, NamedTuple, TypedDict
 
 from services.shared.client.errors import CommandError
+from services.shared.config.errors import explain_missing_variable
 from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_compatible
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.monitors import Monitors
@@ -140,9 +141,9 @@ class Planner:
         try:
             output = self._deployment.check_config(step.node, step.build, "--summary" if has_summary else "-t")
         except CommandError as error:
-            raise BuildError(
-                f"{step.build} did not start, or rejects the configuration of {step.node.handle}: {error}"
-            ) from None
+            text = f"{step.build} did not start, or rejects the configuration of {step.node.handle}: {error}"
+            is_running = self._deployment.checks_in_running_environment
+            raise BuildError(explain_missing_variable(text) if is_running else text) from None
         return json.loads(output.splitlines()[-1]) if has_summary and output else None
 
     def _describe(self, node: Node, build: str) -> BuildInfo:

@@ -14,7 +14,7 @@ from services.tools.upgrade.cluster import Admin, NoAccessError, wait
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 from services.tools.upgrade.kept_files import KeptFiles
-from services.tools.upgrade.monitors import Monitors
+from services.tools.upgrade.monitors import LIVENESS_PAGE, Monitors
 from services.tools.upgrade.plan import BuildError, Planner, Step
 
 PREFLIGHT_S: Final = 5.0
@@ -237,9 +237,11 @@ class Rollout:
         replaced = {step.node.handle: step.build for step in steps if step.is_restart}
         outcome = Outcome(replaced=replaced, reloaded=[step.node.handle for step in steps if not step.is_restart])
         reloads = len(outcome["reloaded"])
+        others = ", ".join(self.monitors.list_other_nodes(self.nodes))
+        note = f" The cluster has other nodes, which this command leaves alone: {others}." * bool(others)
         if dry_run:
             progress(
-                f"Dry run: {len(replaced)} node(s) would be replaced{f', and {reloads} reloaded' * bool(reloads)}."
+                f"Dry run: {len(replaced)} node(s) would be replaced{f', and {reloads} reloaded' * bool(reloads)}.{note}"
             )
             return outcome
         self._journal.targets = {node.handle: build for node, build in targets.items()}
@@ -267,7 +269,7 @@ class Rollout:
             self._rebalance()
         self._journal.is_finished = True
         self._journal.save()
-        progress(f"Done: replaced {len(replaced)} node(s){f', and reloaded {reloads}' * bool(reloads)}.")
+        progress(f"Done: replaced {len(replaced)} node(s){f', and reloaded {reloads}' * bool(reloads)}.{note}")
         return outcome
 
     def _rebalance(self) -> None:
@@ -301,11 +303,8 @@ class Rollout:
         progress("  lame duck mode")
         self._deployment.stop(node)
         self._admin.on_replaced(node)
-        if probe(f"{node.monitor_url}/healthz?js-enabled-only=true").status == 200:
-            self._start(node, step.build)
-            raise CommandError(
-                f"{node.monitor_url} responded while {node.handle} was stopped, so it is another node's URL"
-            )
+        if has_wrong_url := probe(node.monitor_url + LIVENESS_PAGE).status == 200:
+            self.monitors.avoid_url(node)
         progress("  starting")
         self._start(node, step.build)
 
@@ -320,6 +319,18 @@ class Rollout:
         journal.save()
         self._deployment.release(node)
         progress("  caught up")
+        if has_wrong_url:
+            raise CommandError(
+                f"{node.monitor_url} responded while {node.handle} was stopped, so it is another node's URL; "
+                f"{node.handle} runs again"
+            )
+
+    def describe_stopped_node(self) -> str:
+        """Return a sentence about the node that a failed run has stopped, if it is still down."""
+        for node in self.nodes:
+            if node.handle == self._journal.replacing and not self.monitors.is_answering(node):
+                return f"{node.handle} is down. The command starts it when you resume or roll back."
+        return ""
 
     def _find_health_problem(self) -> str:
         return next(filter(None, map(self.monitors.find_health_problem, self.nodes)), "")

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from services.shared.config.errors import ConfigError, NullSecretError, ParseError, Position
+from services.shared.config.errors import MISSING_VARIABLE, ConfigError, NullSecretError, ParseError, Position
 from services.shared.config.syntax.cursor import ReadBlock, Token, TokenKind
 from services.shared.config.syntax.includes import IncludeStack, ReadFile, read_text, resolve
 from services.shared.config.syntax.lexer import Lexer
@@ -247,7 +247,7 @@ class _Parser:
                 f"variable reference for '{name}' on line {token.line} could not be parsed: {error}"
             ) from error
         if found is None:
-            raise ParseError(f"variable reference for '{name}' on line {token.line} can not be found")
+            raise ParseError(f"variable reference for '{name}' on line {token.line} {MISSING_VARIABLE}")
         return Value(found.data, at, size=found.size)
 
     def _secret_from_environment(self, token: Token) -> str:
