@@ -159,9 +159,10 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
 
     invocation = Invocation(program=program, argv=sys.argv, environ=os.environ, only_role=role, preforked=preforked)
     if with_defaults:
+        from services.cli.usage import UP_SYNOPSIS
         from services.supervisor.node.plan import options_for_up
 
-        invocation = replace(invocation, adjust=options_for_up)
+        invocation = replace(invocation, adjust=options_for_up, synopsis=UP_SYNOPSIS)
     elif role:
         from services.supervisor.node.plan import options_for_role
 

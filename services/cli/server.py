@@ -25,7 +25,8 @@ from services.cli.flags import (
     build_error_exit,
     parse_command_line,
 )
-from services.shared.config.errors import ConfigError
+from services.cli.usage import SERVER_SYNOPSIS
+from services.shared.config.errors import ConfigError, explain_missing_variable
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import ConfigFiles, LoadedConfig, load_options, reload_options
 from services.shared.config.options.node import Options
@@ -44,13 +45,14 @@ class Invocation(Struct, frozen=True, kw_only=True):
     `program` is the executable name used in file names; `argv` is the full argument list.
 
     `adjust` modifies the loaded options at startup and on every reload. `only_role` restricts the node to one role.
-    `preforked` holds roles that are already forked and waiting for their plans.
+    `preforked` holds roles that are already forked and waiting for their plans. `synopsis` starts the help.
     """
 
     program: str
     argv: Sequence[str]
     environ: Mapping[str, str]
     adjust: Callable[[Options], Options] = lambda options: options
+    synopsis: str = SERVER_SYNOPSIS
     only_role: str = ""
     preforked: Mapping[str, ForkedRole] = field(default_factory=dict)
 
@@ -72,7 +74,7 @@ def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
     command = parse_command_line(arguments)
     match command:
         case PrintAndExit():
-            return _print_output(command)
+            return _print_output(replace(command, stdout=command.stdout.replace(SERVER_SYNOPSIS, invocation.synopsis)))
         case SendSignal():
             return _run_signal_command(command.request)
         case CheckConfig():
@@ -256,7 +258,7 @@ def make_config_reloader(
             options = invocation.adjust(loaded.options)
             validate_options(options)
         except ConfigError as error:
-            raise ReloadError(str(error), ConfigFiles(drop_ins=tuple(drop_ins))) from error
+            raise ReloadError(explain_missing_variable(str(error)), ConfigFiles(drop_ins=tuple(drop_ins))) from error
         outcome = diff_options(old=previous, new=options)
         if isinstance(outcome, ReloadRejected):
             raise RestartNeededError(outcome.reason, loaded.files, options)

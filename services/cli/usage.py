@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-USAGE: Final = """
-Usage: nats-server [flags]
+SERVER_SYNOPSIS: Final = "Usage: nats-server [flags]"
+UP_SYNOPSIS: Final = """Usage: natsfleet up [flags]
+
+Runs a node like `natsfleet server`, with other defaults: monitoring and the console's login on port 8222, data in
+./data, and JetStream unless the configuration has a cluster, gateway or leafnodes block."""
+
+USAGE: Final = f"""
+{SERVER_SYNOPSIS}
 
 Flags take one or two dashes, as `-flag value` or `-flag=value`, and override the configuration file.
 

@@ -68,7 +68,7 @@ async def run_faults(cluster, operator, tmp_path):
     await expect("DeadLettersStuck", amber, title, "Stream JOBS", "the stream does not exist or has no leader")
 
     fleet.kill("shop")
-    await expect("LeafnodeMissing", amber, "Edge site shop is disconnected", "Leafnode shop", "in account APP ended")
+    await expect("LeafnodeMissing", amber, "Edge site shop is disconnected", "Site shop", "in account APP ended")
 
     with (cluster.store("n2") / "filler").open("wb") as filler:
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(cluster.store("n2")).free - (80 << 20))

@@ -72,6 +72,8 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
 
         invite(earlier := (await self.records.read(name)).record)
         warnings = [f"there was no site {name} to replace"] if request.replaces and earlier is None else []
+        if earlier is not None and not earlier.key and earlier.find_state(now_s) == "invited":
+            warnings.append(f"the earlier token for {name} is no longer valid")
         await create_hub_streams(self.client, hub_streams := list_hub_streams(self.edge, name))
         return SiteResponse(
             records=[await self._change(name, invite)],

@@ -445,7 +445,9 @@ async def test_hub_resets_a_mirror_of_a_site_by_deleting_it(fleet: Deployment) -
 async def test_commands_point_out_likely_mistakes(fleet: Deployment) -> None:
     hub = EdgeHub(fleet, edge=f"{TEMPLATE}groups {{ tills {{}} }}")
     await hub.enrol("shop", "--group", "tills")
-    assert "no site shpo to replace" in (await hub.add("shpo", "--replace"))["stderr"]
+    assert "no site shpo to replace" in (first := (await hub.add("shpo", "--replace"))["stderr"])
+    assert "earlier token" not in first
+    assert "the earlier token for shpo is no longer valid" in (await hub.add("shpo"))["stderr"]
     running = await run_edge("join", "--dir", fleet.folder / "shop", fails=True)
     assert "stop it first" in running["error"]
     hub.reload(TEMPLATE)

@@ -147,6 +147,8 @@ async def test_idle_site_sends_nothing_more_and_is_warned_of_while_it_is_away(fl
             return page if page.get("Streams that the hub reads", {}).get("rows") else {}
 
         reported = (await eventually(read_page, within_s=30))["Site"]["items"]["Last status"]
+        page = await get(hub, "/ui/page?page=leafnode&name=shop&account=%24G")
+        assert page.json()["page"]["title"] == "Site shop" and "has been connected" not in page.text
 
         async def is_unchanged() -> bool:
             return (await read_page())["Site"]["items"]["Last status"] == reported

@@ -1,5 +1,6 @@
 """Who may log in to the console, and what the login allows."""
 
+import re
 import socket
 import sys
 
@@ -284,3 +285,24 @@ async def test_separately_started_monitor_logs_in_over_its_role_link(fleet):
 
     await eventually(is_logged_in, within_s=30)
     assert (await console.try_login(user="a", password="b")).status_code == 422
+
+
+async def test_link_names_the_loopback_address_of_the_monitoring_port(fleet):
+    fleet.start("n1", f'{LOGIN}http: "127.0.0.11:-1"')
+    code = await unused_link(fleet["n1"])
+    [url] = re.findall(r"open (\S+)#link=", fleet["n1"].log_text())
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+        assert (await client.post(f"{url}/link", json={"code": code})).json()["proof"]
+
+
+@pytest.mark.parametrize(
+    ("login", "is_needed"),
+    [("", False), ("fleet { client_token: secret }", True), (USERS, True)],
+    ids=["none", "token", "users"],
+)
+async def test_link_tells_whether_a_server_with_a_system_user_needs_credentials(fleet, login, is_needed):
+    system = f'accounts {{ "$SYS" {{ users: [{{nkey: {jwts.Issuer("user").public}}}] }} }}\n'
+    fleet.start("n1", LOGIN + system + login, monitoring=True)
+    console = ConsoleClient(fleet["n1"])
+    assert (await console.post("link", code=await unused_link(fleet["n1"]))).json()["needs_credentials"] == is_needed
+    assert (await console.try_login()).is_error == is_needed

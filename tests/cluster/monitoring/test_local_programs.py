@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.monitoring import get
 from tests.kit.tools import find_tool
 
 NATSFLEET = Path(sys.executable).with_name("natsfleet")
@@ -61,3 +62,10 @@ def test_page_of_a_node_without_a_monitoring_port_is_an_error(fleet):
     pid = json.loads((fleet.folder / "n1/run/supervisor.maintenance").read_text())["pid"]
     result = run_tool("health", "--page", "/varz", NATSFLEET_LOCAL_NODE=str(pid))
     assert result.returncode == 1 and "n1 names no monitoring port" in result.stdout
+
+
+async def test_loopback_scraper_is_told_that_it_does_not_count(fleet):
+    fleet.start("n1", DISTRUSTFUL + 'fleet { console { scrapers: "127.0.0.1" } }', monitoring=True)
+    page = await get(fleet["n1"], "/metrics")
+    assert page.status == 401 and "loopback does not count" in page.text
+    assert "loopback does not count" in fleet["n1"].log_text()

@@ -213,6 +213,11 @@ def test_monitor_command_requires_port(tmp_path: Path) -> None:
     assert "[FTL] Nothing to run: monitor (needs a monitoring port)" in result.stderr
 
 
+def test_help_of_up_describes_its_defaults() -> None:
+    text = run_cli("up", "--help").stdout
+    assert "Usage: natsfleet up" in text and "./data" in text and "--config FILE" in text
+
+
 def test_unknown_command_prints_usage() -> None:
     result = run_cli("frobnicate")
     assert result.returncode == 1

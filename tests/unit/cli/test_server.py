@@ -88,3 +88,26 @@ def test_version_imports_neither_engine_nor_supervisor(tmp_path: Path) -> None:
         [sys.executable, "-c", program], cwd=os.getcwd(), capture_output=True, text=True, timeout=20, check=True
     )
     assert result.stdout.splitlines() == ["nats-server: v2.15.1", "0 [] False"]
+
+
+def test_reload_says_whose_environment_lacks_a_variable(tmp_path: Path) -> None:
+    (file := tmp_path / "n.conf").write_text("max_payload: $UNSET")
+    with pytest.raises(ReloadError, match=r"can not be found.*the running node's environment"):
+        make_config_reloader(FlagOverrides(config_file=str(file)), SERVER)(Options(config_file=str(file)))
+
+
+@pytest.mark.parametrize(
+    ("console", "warns"),
+    [
+        ('scrapers: ["127.0.0.1"]', True),
+        ('scrapers: ["10.0.0.1", "::1"]', True),
+        ('scrapers: ["0.0.0.0/0"]', False),
+        ('scrapers: ["127.0.0.1"], trusted_proxies: ["127.0.0.1"]', False),
+    ],
+)
+def test_loopback_scraper_without_a_proxy_gets_a_warning(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], console: str, warns: bool
+) -> None:
+    (file := tmp_path / "n.conf").write_text(f"fleet {{ console {{ require_login: true, {console} }} }}")
+    assert run_server(["-t", "-c", str(file)], SERVER) == 0
+    assert ("loopback does not count" in capsys.readouterr().err) == warns

@@ -8,12 +8,14 @@ import time
 from typing import Final
 
 from services.shared.process.role_plan import MONITORING_LISTENER, RolePlan
+from services.shared.role_link.console import is_loopback
 from services.shared.telemetry.log import Logger
 
 LOOPBACK_VARIABLE: Final = "NATSFLEET_PUBLISHED_ON_LOOPBACK"
 """A variable, because it describes the container's ports, and a rollback to an earlier release must ignore it."""
 PORT_VARIABLE: Final = "NATSFLEET_PUBLISHED_MONITOR_PORT"
 REPEAT_S: Final = 10
+_HOSTS_AT_LOCALHOST: Final = ("", "0.0.0.0", "::", "127.0.0.1")
 
 
 def is_published_on_loopback() -> bool:
@@ -31,14 +33,22 @@ class LocalLink:
 
     def __init__(self, plan: RolePlan, log: Logger, *, base_path: str) -> None:
         port = os.environ.get(PORT_VARIABLE) or plan.ports.get(MONITORING_LISTENER)
-        self._url = f"{'https' if plan.options.https_port else 'http'}://localhost:{port}{base_path}/ui"
+        host = plan.options.http_host or plan.options.host
+        address, self._steps = f"localhost:{port}", "open"
+        if host not in _HOSTS_AT_LOCALHOST and not is_published_on_loopback():
+            bound = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+            if is_loopback(host):
+                address = bound
+            else:  # The link works only at a loopback name.
+                self._steps = f"forward a port with `ssh -L {port}:{bound}` to it, and open"
+        self._url = f"{'https' if plan.options.https_port else 'http'}://{address}{base_path}/ui"
         self._log = log
         self._code, self._proof = secrets.token_urlsafe(24), secrets.token_urlsafe(32)
         self._logged_s = 0.0
 
     def log(self) -> None:
         self._logged_s = time.monotonic()
-        self._log.info(f"Console: to log in from this host, open {self._url}#link={self._code}")
+        self._log.info(f"Console: to log in from this host, {self._steps} {self._url}#link={self._code}")
 
     def log_again(self) -> None:
         """Repeat the link for a user whose log has been rotated since."""

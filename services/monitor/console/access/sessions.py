@@ -147,7 +147,8 @@ class Sessions:
     async def needs_credentials(self, visitor: Visitor) -> bool:
         """Guess it. A server whose only account is the system account asks for them, but admits clients without."""
         options = self._options()
-        is_open = bool(options.accounts) and self._is_operator(GLOBAL_ACCOUNT) and not options.fleet.issuers
+        has_login = options.fleet.issuers or options.fleet.client_token or options.authorization.defined
+        is_open = bool(options.accounts) and self._is_operator(GLOBAL_ACCOUNT) and not has_login
         return not is_open and await asks_for_credentials(self._dialer, visitor)
 
     def is_system(self, session: Session) -> bool:

@@ -76,7 +76,7 @@ CONSUMER: Final = (
 LEAFNODE: Final = Metric(
     "Messages per second",
     [Line("in_msgs", "from it", True), Line("out_msgs", "to it", True)],
-    empty="A rate appears once it has been connected for a few seconds.",
+    empty=_NO_RATE,
 )
 SITE: Final = (
     LEAFNODE,

@@ -98,7 +98,7 @@ async def leafnode(context: Context) -> Page:
     if not sections:
         raise NotFoundError(f"No leafnode named {name} is connected in account {account}.")
     parent = Cell("Sites", link("sites")) if site else Cell("Leafnodes", link("leafnodes"))
-    return Page(f"Leafnode {name}", sections, [parent])
+    return Page(f"{'Site' if site else 'Leafnode'} {name}", sections, [parent])
 
 
 async def _gateway_table(context: Context, name: str) -> Table:

@@ -158,6 +158,12 @@ def _console(entry: Entry) -> ConsoleOptions:
     console = read_record(entry, ConsoleOptions(), _CONSOLE_RULES, expected="Expected console to be a map")
     if console.require_login and console.login is False:
         raise entry.error("the console cannot have require_login while its login is off")
+    loopback = [each for each in console.scrapers if ip_network(each).is_loopback]
+    if loopback and not console.trusted_proxies:
+        entry.context.diagnostics.warn_value(
+            f"{loopback[0]} in scrapers has no effect: loopback does not count unless a trusted proxy forwards it",
+            at=entry.value.at,
+        )
     return console
 
 
