@@ -154,8 +154,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     is the default `store_dir`."""
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""
-    """Like `authorization { token }`, but allows a system user with an nkey. It cannot be combined with
-    `authorization`, `no_auth_user` or an operator, and overrides `--auth` with a warning."""
+    """Like `authorization { token }`, but allows a [system user with an nkey](docs/howto/secure.md#without-compose).
+    It cannot be combined with `authorization`, `no_auth_user` or an operator, and overrides `--auth` with a warning."""
     issuers: tuple[IssuerOptions, ...] = ()
     """The [identity providers](docs/howto/identity-provider.md#issuers) whose tokens log in, and the rules for them."""
     auto_finalize: bool = False
