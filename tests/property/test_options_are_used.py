@@ -52,7 +52,6 @@ USED_DURING_LOAD = {
     "StreamExport.revocations": "revoke activations",
     "ServiceExport.revocations": "as above",
     "LeafnodesOptions.dial_timeout_ns": "filled into the remotes that have none of their own",
-    "AuthorizationOptions.permissions": "filled into the users that have none of their own",
     "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
     "FleetOptions.expected_leafnodes": "acts on monitoring alone: which absence is a problem",
     "FleetOptions.streams": "part of `declarations`",

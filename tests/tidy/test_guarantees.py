@@ -32,4 +32,5 @@ def test_every_mqtt_statement_names_tests_that_exist() -> None:
 
 def test_every_numbered_test_has_its_guarantee() -> None:
     numbered = {f"J{match[1]}" for name in list_tests() if (match := re.match(r"test_j(\d+)_", name))}
-    assert numbered == {match[1] for row in ROWS if (match := re.match(r" (J\d+): ", row[0]))}
+    stated = {match[1] for row in ROWS if (match := re.match(r" (J\d+): ", row[0]))}
+    assert numbered == stated
