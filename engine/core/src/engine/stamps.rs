@@ -42,7 +42,7 @@ pub(super) fn has_unverified_stamp(conn: &Conn, message: &RoutedMessage<'_>) -> 
 /// Parses a client's publish of `bytes`, which exceed its limit. In a stamped account it may do so by the size of a stamp,
 /// because some libraries send the headers of a request back with the response.
 #[cold]
-pub(super) fn parse_oversized<'a>(input: &'a [u8], limits: &Limits, bytes: u64, is_stamped: bool) -> Parsed<'a> {
+pub(super) fn parse_oversized<'a>(input: &'a [u8], limits: &Limits, bytes: u64, is_stamped: bool) -> Parsed<Frame<'a>> {
     let (excess, refused) = (bytes - limits.payload_max, Parsed::Error(ParseError::Payload(bytes)));
     if !is_stamped || excess > ECHOED_BYTES_MAX || !input.first().is_some_and(|verb| verb.eq_ignore_ascii_case(&b'H')) {
         return refused;
