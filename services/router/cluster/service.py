@@ -39,8 +39,10 @@ if TYPE_CHECKING:
     from services.shared.cluster.routes.service import RouteService
     from services.shared.config.options.cluster import ClusterOptions
 
-ROUTES_STARTUP_TIMEOUT_S: Final = 2.0
-"""Maximum wait for routes and their interest at startup. Clients use the other nodes meanwhile."""
+ROUTES_STARTUP_TIMEOUT_S: Final = 0.5
+"""Maximum wait for the first route to each peer at startup. It is short, because a silent peer uses all of it."""
+INTEREST_TIMEOUT_S: Final = 2.0
+"""Maximum further wait for the interest of the peers that have answered. Clients use the other nodes meanwhile."""
 INTEREST_POLL_S: Final = 0.005
 
 
@@ -152,6 +154,7 @@ class ClusterService:
         if self._routes is not None:
             with trio.move_on_after(ROUTES_STARTUP_TIMEOUT_S):
                 await self._routes.dialer.tried.wait()
+            with trio.move_on_after(INTEREST_TIMEOUT_S):
                 while not self._ask_for_interest(self._routes.mesh):
                     await trio.sleep(INTEREST_POLL_S)
 
