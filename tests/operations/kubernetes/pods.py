@@ -84,7 +84,9 @@ class Release(ExitStack):
         """Stop pods with their preStop hook, which must end them within their grace period."""
         for name in names:
             command = self._spec["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
-            assert self.pods[name].execute(*command).returncode == 0
+            hook = self.pods[name].execute(*command)
+            # A node without clients can stop before the hook has exited. The kernel then kills the rest of the container.
+            assert hook.returncode in (0, -signal.SIGKILL), hook.stderr
             self.pods[name].signal(signal.SIGTERM)
         for name in names:
             assert self.pods[name].wait(self._spec["terminationGracePeriodSeconds"]) == 0
