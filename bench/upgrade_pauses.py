@@ -9,7 +9,8 @@ import re
 import shutil
 import sys
 import tempfile
-from contextlib import redirect_stdout
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 
 from bench.kit.markdown import format_columns
@@ -21,6 +22,8 @@ from tests.kit.tools import find_tool
 from tests.operations.host import derived_build, installed_build, until_healthy, write_program
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload
+
+_FLEET_BLOCK = re.compile(r"^fleet \{(?:.*\}$|(?s:.*?)^\})", re.MULTILINE)
 
 
 def natsfleet(folder: Path) -> dict[str, float]:
@@ -35,15 +38,29 @@ def natsfleet(folder: Path) -> dict[str, float]:
         return asyncio.run(Workload().run_during(upgrade_and_roll_back))
 
 
-def nats_server(folder: Path) -> dict[str, float]:
-    """Return the longest pause of each activity in seconds."""
+@contextmanager
+def nats_server_deployment(folder: Path) -> Iterator[None]:
+    """Run the cluster and the site on nats-server 2.14, without the options that only natsfleet has."""
     ours = installed_build() / "bin/natsfleet"
     for name, server in (("old", find_tool("nats-server-2.14")), ("new", find_nats_server())):
         cases = f'server) shift; exec {folder}/{name}/nats-server "$@";; status) ;; *) {ours} "$@"'
         write_program(folder / name / "bin/natsfleet", f"#!/bin/sh\ncase $1 in {cases};; esac\n")
         (folder / name / "nats-server").symlink_to(server)
-    base = shutil.copytree(REPOSITORY / "deploy/cluster", folder / "configs") / "base.conf"
-    base.write_text(re.sub(r"(?m)^fleet .*", "", base.read_text()))
+    source = folder / "source"
+    for part in ("deploy/cluster", "deploy/edge"):
+        for file in shutil.copytree(REPOSITORY / part, source / part).glob("*.conf"):
+            file.write_text(_FLEET_BLOCK.sub("", file.read_text()))
+    listener = source / "deploy/cluster/leafnode-listener.conf"
+    listener.write_text(re.sub(r"(?m)^ping_.*", "", listener.read_text()))
+    with (
+        plain_cluster(folder, folder / "old", source / "deploy/cluster/run"),
+        edge_site(folder, folder / "old", source),
+    ):
+        yield
+
+
+def nats_server(folder: Path) -> dict[str, float]:
+    """Return the longest pause of each activity in seconds."""
 
     def upgrade_and_roll_back() -> None:
         processes = Processes({})
@@ -55,7 +72,7 @@ def nats_server(folder: Path) -> dict[str, float]:
                 processes.release(node)
                 until_healthy()
 
-    with plain_cluster(folder, folder / "old", base.with_name("run")), edge_site(folder, folder / "old"):
+    with nats_server_deployment(folder):
         return asyncio.run(Workload().run_during(upgrade_and_roll_back))
 
 
