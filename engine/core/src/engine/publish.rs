@@ -6,7 +6,7 @@
 use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::monitoring::{RefusalCause, Violation};
-use crate::mqtt::headers::{push_number, requested_qos};
+use crate::mqtt::headers::{push_number, requested_qos, PLAIN};
 use crate::mqtt::session::Parts;
 use crate::protocol::claim::may_have_marks;
 use crate::protocol::client::Publish;
@@ -20,6 +20,12 @@ use crate::transport::outbuf::BORROW_MIN;
 
 /// The frame buffer is shrunk to this capacity after a large message.
 const FRAME_RETAINED_BYTES: usize = 256 << 10;
+
+/// Returns the header block, unless it is that of a plain MQTT message, which has no QoS request, stamp or trace header.
+#[inline]
+fn headers_to_search<'a>(p: &Publish<'a>) -> Option<&'a [u8]> {
+    p.header_bytes.and_then(|bytes| p.body.get(..bytes)).filter(|&block| block != PLAIN)
+}
 
 impl Engine {
     pub(super) fn publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
@@ -39,7 +45,7 @@ impl Engine {
             self.conns.reject_publish(slot, Violation::Reply, p.reply);
             return;
         }
-        let headers = p.header_bytes.and_then(|bytes| p.body.get(..bytes));
+        let headers = headers_to_search(p);
         if let Some(qos) = headers.and_then(requested_qos).filter(|_| conn.kind == ConnKind::Client) {
             return self.publish_with_qos(slot, p, qos, now_ns);
         }
@@ -55,8 +61,7 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let Some(account) = self.accounts.get(conn.admission.account) else { return };
         let options = conn.admission.options;
-        let headers = p.header_bytes.and_then(|bytes| p.body.get(..bytes));
-        let trace = headers.and_then(TraceHeaders::scan);
+        let trace = headers_to_search(p).and_then(TraceHeaders::scan);
         let samples = || account.trace.is_some() || self.conns.settings().trace_export > 0;
         if let Some(headers) = trace.filter(|headers| headers.destination.is_some() || headers.ambiguous || samples()) {
             return self.publish_traced(slot, p, headers, buffer, now_ns);
