@@ -23,6 +23,7 @@ from bench.kit import process_table
 from bench.kit.certificate import CertificateFiles
 from bench.kit.delay_relay import DelayRelay
 from bench.kit.prerequisites import REPOSITORY
+from tests.kit.ports import free_ports
 
 START_SECONDS_MAX = 20.0
 STOP_SECONDS_MAX = 10.0
@@ -278,7 +279,5 @@ def fetch_page(port: int, path: str, timeout_s: float) -> bytes:
 
 
 def free_port() -> int:
-    """Return a currently unused TCP port."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        return int(probe.getsockname()[1])
+    """Return a TCP port that neither an outgoing connection nor another call can take before its server starts."""
+    return free_ports(1)[0]
