@@ -16,6 +16,7 @@ import msgspec
 
 from services.shared.client.client import Client, RequestError
 from services.shared.client.errors import CommandError
+from services.shared.wire.plurals import counted
 from services.shared.wire.untrusted_json import decode_json
 from services.tools.command import progress
 
@@ -84,7 +85,7 @@ async def spread_clients(client: Client, member: Node) -> str:
     while surplus := find_surplus(counts):
         if len(earlier) == ROUNDS_MAX or earlier[-FRUITLESS_ROUNDS_MAX:] == [counts] * FRUITLESS_ROUNDS_MAX:
             raise CommandError(
-                f"the clients stay uneven after {closed} closed connection(s): {_describe(counts)}. A client moves "
+                f"the clients stay uneven after {counted(closed, 'closed connection')}: {_describe(counts)}. A client moves "
                 "only if it can reach another node; MQTT and WebSocket clients are left alone"
             )
         earlier.append(counts)
@@ -97,10 +98,11 @@ async def spread_clients(client: Client, member: Node) -> str:
                 counts = await _wait_for_reconnects(client, nodes, before)
                 if closed_now and (missing := before - sum(counts.values())) > closed_now / 2:
                     raise CommandError(
-                        f"stopped after {closed} closed connection(s), because {missing} client(s) have not "
-                        f"reconnected within {RECONNECT_S:g} s: {_describe(counts)}"
+                        f"stopped after {counted(closed, 'closed connection')}, because "
+                        f"{counted(missing, 'client has', 'clients have')} not reconnected "
+                        f"within {RECONNECT_S:g} s: {_describe(counts)}"
                     )
-    return f"closed {closed} connection(s); clients: {_describe(counts)}"
+    return f"closed {counted(closed, 'connection')}; clients: {_describe(counts)}"
 
 
 def _describe(counts: Mapping[Node, int]) -> str:

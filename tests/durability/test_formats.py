@@ -195,4 +195,4 @@ async def test_nats_server_store_is_rejected(fleet):
     await JetStreamCluster(fleet, 1).start().seed()
     fleet.kill("n1")
     code, log = expect_start_failure(ServerKind.NATSFLEET, config=fleet.jetstream("n1"))
-    assert (code, "1 stream(s) in nats-server's format" in log) == (1, True), log
+    assert (code, "1 stream in nats-server's format" in log) == (1, True), log

@@ -191,4 +191,4 @@ def test_node_of_a_release_that_requires_a_login_upgrades_and_rolls_back(single_
     project.up()
     for flag in ("--to=natsfleet:next", "--rollback"):
         assert get_page(8222, "/varz").status == 401
-        assert "replaced 1 node(s)" in project.rolling_upgrade(flag, "--timeout=60")
+        assert "replaced 1 node" in project.rolling_upgrade(flag, "--timeout=60")

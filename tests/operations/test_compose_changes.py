@@ -66,7 +66,7 @@ def test_changed_definition_is_rolled_out_and_back(checkout, layout):
         assert describe() == before == {"fir$t x  734003200"} and list_files_with(project, "t0ken") == [".env"]
         project.assert_up_changes_nothing()
         override(project, names, mem_limit="700m", environment={"CHANGED": "fir$$t", "GONE": "x"})
-        assert "replaced 0 node(s)" in project.rolling_upgrade("--apply")
+        assert "replaced 0 nodes" in project.rolling_upgrade("--apply")
         assert (project.folder / ".env").read_text().strip() == dotenv.strip()
 
     run_under_load(change_and_roll_back, has_edge=False, token="t0ken")
@@ -116,9 +116,9 @@ def test_settings_are_reloaded_or_restarted_and_rolled_back(checkout):
         assert settings.with_suffix(".conf.rejected").read_text() == "max_payload: 3MB"
 
         settings.write_text("max_payload: 2MB, max_pending: 32MB")
-        assert "replaced 3 node(s)" in project.rolling_upgrade("--apply")
+        assert "replaced 3 nodes" in project.rolling_upgrade("--apply")
         assert read_varz("max_pending") == [32 << 20] * 3
-        assert "replaced 3 node(s)" in project.rolling_upgrade("--rollback")
+        assert "replaced 3 nodes" in project.rolling_upgrade("--rollback")
         assert (read_varz("max_pending"), settings.read_text()) == ([64 << 20] * 3, "max_payload: 2MB")
         project.assert_up_changes_nothing()
 
@@ -262,6 +262,6 @@ def test_secret_is_replaced_rolled_back_and_retired(checkout, name):
         assert "cannot be undone" in project.rolling_upgrade("--rollback", fails=True)
         assert list_files_with(project, file.read_text().strip()) == []
         project.assert_up_changes_nothing()
-        assert "replaced 0 node(s)." in project.rolling_upgrade("--apply")
+        assert "replaced 0 nodes." in project.rolling_upgrade("--apply")
 
     run_under_load(replace)

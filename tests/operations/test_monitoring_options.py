@@ -126,10 +126,10 @@ def test_option_is_applied_and_rolled_back(node, option):
 def test_shipped_cluster_with_a_token_gets_a_login_and_loses_it_again(host, tmp_path, layout):
     def apply_and_roll_back():
         (tmp_path / "local/own.conf").write_text(LOGIN)
-        assert "replaced 3 node(s)" in project.rolling_upgrade("--apply")
+        assert "replaced 3 nodes" in project.rolling_upgrade("--apply")
         for target in JOB["static_configs"][0]["targets"]:
             assert "natsfleet_" in scrape(project, f"http://{target}")
-        assert "replaced 3 node(s)" in project.rolling_upgrade("--rollback")
+        assert "replaced 3 nodes" in project.rolling_upgrade("--rollback")
         assert get_page(8222, "/varz").status == 200
 
     with EmulatedCompose(tmp_path) as project:

@@ -74,7 +74,7 @@ async def test_running_meta_leader_hands_over_its_streams_and_leaves(tmp_path):
         await admin.run("finalize")
 
         for arguments, refusal in (
-            ([staying[1]], "cannot hold 'APP > E', 'APP > F': 3 replica(s)"),
+            ([staying[1]], "cannot hold 'APP > E', 'APP > F': 3 replicas"),
             (["n9"], "there is no node n9"),
             ([f"--keep={staying[0]},n9"], "cannot keep n9"),
             (["--keep=n9", f"--keep={staying[0]}"], "cannot keep n9"),

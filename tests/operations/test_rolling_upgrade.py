@@ -119,7 +119,7 @@ def test_dry_run_and_failed_checks_change_nothing(cluster, build):
     add_stream("PAIR", "--replicas=2")
     assert "--allow-r2-pause" in roll(cluster, *upgrade, "--allow-memory-loss", fails=True)
     plan = roll(cluster, *upgrade, "--allow-memory-loss", "--allow-r2-pause", "--dry-run")
-    assert "3 node(s) would be replaced" in plan and "'$G > CACHE' pauses" in plan
+    assert "3 nodes would be replaced" in plan and "'$G > CACHE' pauses" in plan
     wrong_url = (ROLLING_UPGRADE, "processes", "--node=n1.pid=http://127.0.0.1:8224", *upgrade)
     assert "is the URL of server 'n3', which is not n1.pid" in run(*wrong_url, cwd=cluster, fails=True)
     strict = derived_build(cluster / "strict", unknown_option="lame_duck_duration") / "bin/natsfleet"
@@ -145,7 +145,7 @@ def test_broken_build_leaves_cluster_serving(cluster, expect_internal_error):
     keeper = Path(f"/proc/{json.loads(state)['launches']['n1.pid']['keeper']['pid']}/environ")
     assert b"NODE_NAME=n1" in keeper.read_bytes()
     nats("publish", "--jetstream", "ORDERS", "meanwhile", server="127.0.0.1:4223")
-    assert "replaced 1 node(s)" in roll(cluster, "--rollback")
+    assert "replaced 1 node" in roll(cluster, "--rollback")
     assert (versions(), message_count("ORDERS")) == ([OLD] * 3, 2)
 
 
@@ -158,7 +158,7 @@ def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
             assert all(any(text in line for line in script.stdout) for text in last_line)
             script.kill()
     assert "before finalizing" in roll(cluster, "--finalize", fails=True)
-    assert "replaced 2 node(s)" in run(*command, cwd=cluster)
+    assert "replaced 2 nodes" in run(*command, cwd=cluster)
     assert (versions(), message_count("ORDERS")) == ([NEW] * 3, 1)
 
     assert f"finalized at format {NEW_FORMAT}" in roll(cluster, "--finalize")

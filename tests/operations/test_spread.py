@@ -52,15 +52,15 @@ async def test_clients_end_up_evenly_spread(tmp_path):
         await spread.run()
         await eventually(lambda: counts.total() == CLIENTS, what="all clients")
         assert max(counts.values()) <= 22
-        assert "closed 0 connection(s)" in (await spread.run()).out
+        assert "closed 0 connections" in (await spread.run()).out
 
 
 async def test_command_stops_early_if_clients_do_not_reconnect(tmp_path):
     async with clients_on_n1(tmp_path, lambda node: None) as (spread, counts):
-        assert "3 client(s) have not reconnected" in (await spread.run(fails=True)).text
+        assert "3 clients have not reconnected" in (await spread.run(fails=True)).text
         assert counts.total() == CLIENTS - 3
 
 
 async def test_command_gives_up_on_clients_that_know_one_node(tmp_path):
     async with clients_on_n1(tmp_path, lambda node: node) as (spread, _):
-        assert "the clients stay uneven after 80 closed connection(s): n1 60" in (await spread.run(fails=True)).text
+        assert "the clients stay uneven after 80 closed connections: n1 60" in (await spread.run(fails=True)).text

@@ -59,6 +59,6 @@ def test_root_can_upgrade_a_unit_that_needs_a_login(folder):
         write_program(folder / "bin/systemctl", f'#!/bin/sh\ncase "$*" in {answers} esac\n')
         command = (ROLLING_UPGRADE, "systemd", "--apply", "--restart", "--dry-run", f"--link={link}")
         options = {"cwd": folder, "PATH": f"{folder}/bin:{os.environ['PATH']}"}
-        assert "1 node(s) would be replaced" in run(*command, "--node=unit=http://127.0.0.1:8222", **options)
+        assert "1 node would be replaced" in run(*command, "--node=unit=http://127.0.0.1:8222", **options)
         refusal = run(*command, "--node=unit=http://127.0.0.1:8223", fails=True, **options)
         assert "8223 is not the monitoring URL" in refusal

@@ -14,6 +14,7 @@ from urllib.parse import quote
 from services.shared.files.atomic_write import QUARANTINE
 from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
 from services.shared.linux.mounts import Mount
+from services.shared.wire.plurals import counted
 
 DIRECTORY: Final = "jetstream"
 STREAMS: Final = "streams"
@@ -100,7 +101,7 @@ def check_foreign_streams(directory: str, *, is_configured: bool, report: Callab
     if not foreign:
         return
     text = (
-        f"{directory} holds {len(foreign)} stream(s) in nats-server's format, which natsfleet cannot read. "
+        f"{directory} holds {counted(len(foreign), 'stream')} in nats-server's format, which natsfleet cannot read. "
         "Start nats-server on it and natsfleet on an empty store_dir, then run `natsfleet migrate --from URL --to URL`, "
         "or `nats account backup` and `nats account restore`"
     )

@@ -27,6 +27,7 @@ from services.shared.files.directory_lock import DirectoryLockedError
 from services.shared.process.command_line import ProgressBar, print_json
 from services.shared.process.local_nodes import DATA_DIR_VARIABLE
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.plurals import counted
 
 EXIT_DAMAGED: Final = 1
 EXIT_FAILED: Final = 2
@@ -123,13 +124,15 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace, report:
             )
         )
         if lost := state.lost:
-            print(f"  {len(lost.msgs)} message(s) were declared lost, from sequence {lost.msgs[0]}")
+            print(
+                f"  {counted(len(lost.msgs), 'message was', 'messages were')} declared lost, from sequence {lost.msgs[0]}"
+            )
         if arguments.command == "export":
             _export(store, replica, arguments.target)
         elif arguments.command == "verify":
             print(f"  read {sum(map(len, _read(store)))} bytes")
         problems += _report(label, store.take_findings())
-    print(f"{len(replicas)} stream(s), {len(problems)} problem(s)")
+    print(f"{counted(len(replicas), 'stream')}, {counted(len(problems), 'problem')}")
 
 
 def _printable(text: str) -> str:

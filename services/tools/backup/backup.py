@@ -15,6 +15,7 @@ from services.shared.client.jetstream import ApiError
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY
+from services.shared.wire.plurals import counted
 from services.shared.wire.times import rfc3339
 from services.tools.backup.codec import DamageError
 from services.tools.backup.deployment import Deployment
@@ -107,7 +108,9 @@ class Backup:
         await self._list_streams(self._find_bases(), known=jwts)
         await self._for_each(list(self._copies), self._begin)
         size = format_size(self._expected_bytes)
-        progress(f"Run {self._run.number} backs up {self._run.scope}: {len(self._copies)} stream(s), about {size} new")
+        progress(
+            f"Run {self._run.number} backs up {self._run.scope}: {counted(len(self._copies), 'stream')}, about {size} new"
+        )
         with ProgressBar("copied", total=self._expected_bytes) as self._bar:
             await self._for_each(list(self._copies), StreamCopy.catch_up)
             streams = self._describe()
@@ -117,7 +120,8 @@ class Backup:
         result = self._commit(jwts)
         await self._report_success()
         if failures := result["failures"]:
-            text = f"{len(failures)} stream(s) or account(s) could not be read, and keep their previous copy, if any"
+            unread = counted(len(failures), "stream or account", "streams or accounts")
+            text = f"{unread} could not be read; any previous copy is kept"
             raise CommandError(f"{text}: {failures[0]}", result=result)
         return result
 
@@ -254,7 +258,8 @@ class Backup:
             failures=failures,
         )
         progress(
-            f"Run {run.number} has {len(streams)} stream(s), {result['messages']} message(s) and {len(jwts)} JWT(s). "
+            f"Run {run.number} has {counted(len(streams), 'stream')}, {counted(result['messages'], 'message')} "
+            f"and {counted(len(jwts), 'JWT')}. "
             f"It received {format_size(result['received_bytes'])} and wrote {format_size(result['written_bytes'])}."
         )
         return result

@@ -18,6 +18,7 @@ from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY
+from services.shared.wire.plurals import counted
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
 from services.tools.backup.planning import list_dead_letter_targets
@@ -167,9 +168,10 @@ class Restore:
         run, due = self._run, [task for task in self._tasks.values() if task.is_due]
         target = "" if self._deployment.is_system else f" into account {printable(self._deployment.accounts[0])}"
         progress(
-            f"Restoring run {run.number} of {run.finished}{target}: {len(due)} stream(s) of "
+            f"Restoring run {run.number} of {run.finished}{target}: {counted(len(due), 'stream')} of "
             f"{format_size(sum(task.wanted.stored_bytes for task in due))}, "
-            f"{sum(len(task.wanted.consumers) for task in due)} consumer(s) and {len(self._selection.jwts)} JWT(s)"
+            f"{counted(sum(len(task.wanted.consumers) for task in due), 'consumer')} "
+            f"and {counted(len(self._selection.jwts), 'JWT')}"
         )
         if run.jwts and self._settings.with_jwts and not self._deployment.is_system:
             progress("  The run's JWTs are left out, because they need a user of the system account")
@@ -187,7 +189,7 @@ class Restore:
         elif task.was_activated:
             yield f"{task.key} was activated by an earlier attempt"
         elif (live := task.existing.live) is not None:
-            state = f"with {live.info.state.messages} message(s)" if live.info else "but does not answer"
+            state = f"with {counted(live.info.state.messages, 'message')}" if live.info else "but does not answer"
             timing = "deleted first" if self._planner.deletes_first else "replaced once its copy is verified"
             yield f"{task.key} exists {state}, and is {'kept' if task.is_kept else timing}"
         for found in task.existing.unfinished if task.is_kept else ():
@@ -255,7 +257,7 @@ class Restore:
                 js, wanted = self._api(task), task.wanted
                 await fill(js, self._repository, wanted, staged, store_format=store_format, on_loaded=on_loaded)
             self._digests[task.key] = digest.hexdigest() if self._settings.with_digests else ""
-            equal = f"{wanted.saved.messages} message(s) equal"
+            equal = f"{counted(wanted.saved.messages, 'message')} equal"
             progress(f"  [{len(self._digests)}/{len(tasks)}] {task.key}: {equal}")
 
         await self._for_each(tasks, fill_one)
@@ -279,7 +281,7 @@ class Restore:
             self._activated.add(task.key)
             restored = await verify_live(js, task.wanted, created=staged.created, sha256=self._digests[task.key])
         self._result["streams"].append(restored)
-        removed = f"; its limits have removed {restored['expired']} message(s)" if restored["expired"] else ""
+        removed = f"; its limits have removed {counted(restored['expired'], 'message')}" if restored["expired"] else ""
         progress(f"  {task.key} is active{removed}")
 
     async def _verify_earlier(self, task: Task, live: StreamInfo) -> RestoredStream:
@@ -353,14 +355,15 @@ class Restore:
                     cause = f"its copy was activated{replaced}, but the last check failed: {cause}"
                 result["failures"].append(NotRestored(account=account, stream=stream, cause=cause))
         if is_dry_run:
-            progress(f"This was a dry run, so nothing has changed. {due} stream(s) can be restored.")
+            progress(f"This was a dry run, so nothing has changed. {counted(due, 'stream')} can be restored.")
         else:
             kept = f" Kept {len(result['kept'])} that existed." if result["kept"] else ""
-            progress(f"Restored and verified {len(result['streams'])} stream(s).{kept}")
+            progress(f"Restored and verified {counted(len(result['streams']), 'stream')}.{kept}")
         if lines := [_format_failure(failure) for failure in result["failures"]]:
-            verb = "cannot be" if is_dry_run else "were not"
+            verb = "cannot be" if is_dry_run else "could not be"
             progress("\n  ".join([f"These {verb} restored:", *lines]))
-            raise CommandError(f"{len(lines)} stream(s) or JWT(s) {verb} restored: {lines[0]}", result=result)
+            failed = counted(len(lines), "stream or JWT", "streams or JWTs")
+            raise CommandError(f"{failed} {verb} restored: {lines[0]}", result=result)
         return result
 
 

@@ -9,6 +9,7 @@ from typing import NamedTuple, TypedDict
 from services.shared.client.errors import CommandError
 from services.shared.engine.native import SequenceSet
 from services.shared.process.command_line import ProgressBar
+from services.shared.wire.plurals import counted
 from services.tools.backup.codec import DamageError
 from services.tools.backup.lock import Lock
 from services.tools.backup.manifest import Chunk, Run, StreamBackup, format_size, printable
@@ -83,7 +84,7 @@ def list_runs(repository: Repository, *, number: int | None) -> ListResult:
         counts = (
             f"{len(row['streams']):>7}  {sum(stream['messages'] for stream in row['streams']):>12}  {row['jwts']:>5}"
         )
-        note = f"  {len(row['failures'])} failure(s)" if row["failures"] else ""
+        note = f"  {counted(len(row['failures']), 'failure')}" if row["failures"] else ""
         progress(f"{each:>5}  {_round_up(row['finished'])}  {counts}  {format_size(row['stored_bytes']):>10}{note}")
         if number is not None:
             _print_details(row)
@@ -124,8 +125,8 @@ def _describe(run: Run) -> RunRow:
 def _print_details(row: RunRow) -> None:
     for each in row["streams"]:
         progress(
-            f"  {printable(each['account'])} > {printable(each['stream'])}: {each['messages']} message(s) up to sequence "
-            f"{each['last_seq']}, {each['consumers']} consumer(s), as of {each['taken']}"
+            f"  {printable(each['account'])} > {printable(each['stream'])}: {counted(each['messages'], 'message')} "
+            f"up to sequence {each['last_seq']}, {counted(each['consumers'], 'consumer')}, as of {each['taken']}"
             + ("" if each["reached_end"] else ", behind its publishers")
         )
     for failure in row["failures"]:
@@ -215,9 +216,9 @@ def prune(repository: Repository, lock: Lock, retention: Retention, *, is_dry_ru
         for chunk in checkpoint.iter_chunks():
             unused.pop(chunk.name, None)
     result = PruneResult(removed_runs=sorted(removed), freed_bytes=sum(unused.values()))
-    runs = f"run(s) {', '.join(map(str, sorted(removed)))}" if removed else "no run"
+    runs = f"{'run' if len(removed) == 1 else 'runs'} {', '.join(map(str, sorted(removed)))}" if removed else "no run"
     verb = "Would remove" if is_dry_run else "Removing"
-    progress(f"{verb} {runs} and {len(unused)} unused chunk(s) of {format_size(result['freed_bytes'])}")
+    progress(f"{verb} {runs} and {counted(len(unused), 'unused chunk')} of {format_size(result['freed_bytes'])}")
     if not is_dry_run:
         for number in sorted(removed):
             lock.check()

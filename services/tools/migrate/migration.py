@@ -12,6 +12,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.jetstream_values import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
+from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
 from services.tools.command import progress
 from services.tools.migrate import freeze
@@ -173,7 +174,7 @@ class Migration:
         if refused := [
             f"{name}: {plan.error.description}" for name, plan in zip(names, plans, strict=True) if plan.error
         ]:
-            raise CommandError(f"the target cannot take {len(refused)} stream(s): {'; '.join(refused)}")
+            raise CommandError(f"the target cannot take {counted(len(refused), 'stream')}: {'; '.join(refused)}")
         return plans
 
     async def copy(self, *, is_first: bool) -> None:
@@ -239,7 +240,9 @@ class Migration:
                 config = self._settings.adapt(record.config)
                 active = await self._target.read(StreamInfo, f"STREAM.UPDATE.{name}", config)
                 if (dropped := record.at_cutover.messages - active.state.messages) > 0 and not active.changes_by_itself:
-                    progress(f"  warning: retention removed {dropped} message(s) of {name} that the source still has")
+                    progress(
+                        f"  warning: retention removed {counted(dropped, 'message')} of {name} that the source still has"
+                    )
         self._journal.phase = "active"
         self._save()
 

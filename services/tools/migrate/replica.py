@@ -14,6 +14,7 @@ from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import ORDER_KEY, SequencePair
+from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.migrate.download import download_consumers, download_messages
 from services.tools.staging import define_consumers, load
@@ -100,9 +101,9 @@ async def fetch_consumer_states(
             rewound = SequencePair(consumer.ack_floor.consumer_seq, floor)
             states[consumer.name] = ConsumerState(rewound, rewound, pending={})
             progress(
-                f"  warning: consumer {stream.name} > {consumer.name} has {consumer.num_ack_pending} "
-                f"unacknowledged message(s) that the source does not list; it will receive sequences {floor + 1} to "
-                f"{consumer.delivered.stream_seq} again"
+                f"  warning: consumer {stream.name} > {consumer.name} has "
+                f"{counted(consumer.num_ack_pending, 'unacknowledged message')} that the source does not list; "
+                f"it will receive sequences {floor + 1} to {consumer.delivered.stream_seq} again"
             )
     return states
 

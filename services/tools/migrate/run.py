@@ -10,6 +10,7 @@ from typing import Final, Protocol, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
+from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.journal import StreamRecord
@@ -122,7 +123,7 @@ async def migrate(migrations: Mapping[str, Migration], *, copy_only: bool, ack_w
     if failed := [verdict["stream"] + _of(account) for account, verdict in verdicts if verdict["problem"]]:
         text = f"verification failed for {', '.join(failed)}; the source still has its messages"
         raise CommandError(text, result=outcome)
-    progress(f"Migrated and verified {len(verdicts)} stream(s).")
+    progress(f"Migrated and verified {counted(len(verdicts), 'stream')}.")
     return outcome
 
 
@@ -144,7 +145,7 @@ async def _copy(migrations: Mapping[str, Migration]) -> None:
     for migration in migrations.values():
         await migration.stage(check_consumers=True)
     for account, migration in migrations.items():
-        progress(f"Copying {len(migration.streams)} stream(s){_of(account)}")
+        progress(f"Copying {counted(len(migration.streams), 'stream')}{_of(account)}")
         await migration.copy(is_first=True)
     previous_s = math.inf
     while migrations:

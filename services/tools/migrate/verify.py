@@ -13,6 +13,7 @@ from services.shared.backup.reader import Batch
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
 
@@ -105,9 +106,11 @@ def _find_problem(result: Comparison, old: StreamInfo, new: StreamInfo, at_cutov
     if result.source_hash != result.target_hash:
         return f"the hashes differ: {result.source_hash} on the source, {result.target_hash} on the target"
     if old.state.last_seq > at_cutover.last_seq and not old.changes_by_itself:
-        return f"the source has stored {old.state.last_seq - at_cutover.last_seq} message(s) since the cut-over"
+        return (
+            f"the source has stored {counted(old.state.last_seq - at_cutover.last_seq, 'message')} since the cut-over"
+        )
     if (removed := at_cutover.messages - result.messages) and not removes_messages(new.config):
-        return f"{removed} message(s) are missing on one side, or were deleted since the cut-over"
+        return f"one side lacks {counted(removed, 'message')}, possibly because of deletions since the cut-over"
     return ""
 
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, TypedDict
 
 from services.shared.client.errors import CommandError
+from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.probe import probe
 from services.tools.upgrade.checks import Tolerances, check_can_stop
@@ -240,9 +241,8 @@ class Rollout:
         others = ", ".join(self.monitors.list_other_nodes(self.nodes))
         note = f" The cluster has other nodes, which this command leaves alone: {others}." * bool(others)
         if dry_run:
-            progress(
-                f"Dry run: {len(replaced)} node(s) would be replaced{f', and {reloads} reloaded' * bool(reloads)}.{note}"
-            )
+            reloaded = f", and {reloads} reloaded" if reloads else ""
+            progress(f"Dry run: {counted(len(replaced), 'node')} would be replaced{reloaded}.{note}")
             return outcome
         self._journal.targets = {node.handle: build for node, build in targets.items()}
         self._deployment.publish_definitions()
@@ -269,7 +269,7 @@ class Rollout:
             self._rebalance()
         self._journal.is_finished = True
         self._journal.save()
-        progress(f"Done: replaced {len(replaced)} node(s){f', and reloaded {reloads}' * bool(reloads)}.{note}")
+        progress(f"Done: replaced {counted(len(replaced), 'node')}{f', and reloaded {reloads}' * bool(reloads)}.{note}")
         return outcome
 
     def _rebalance(self) -> None:

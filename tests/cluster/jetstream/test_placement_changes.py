@@ -192,7 +192,7 @@ async def test_evacuation_waits_for_a_spare_node_and_names_what_cannot_move():
         await publish(js, 3)
         async with system_client(cluster.servers["n1"]) as system:
             error = (await system.request_with_retry("$JS.API.SERVER.EVACUATE", b'{"peer": "n3"}'))["error"]
-        assert error["err_code"] == 10075 and "1 stream(s), such as 'A > PINNED';" in error["description"]
+        assert error["err_code"] == 10075 and "1 stream, such as 'A > PINNED';" in error["description"]
         info = await js.api("STREAM.INFO.S")
         assert get_peer_names(info) == {"n1", "n3"}
         waiting = {"description": "waiting for a server that can replace n3", "type": "blocked"}

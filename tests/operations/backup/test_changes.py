@@ -270,8 +270,7 @@ async def test_existing_streams_are_kept_unless_they_are_to_be_replaced(commands
     await js.api("STREAM.DELETE.B")
     assert "APP > A. Nothing has changed" in await commands.refusal("restore")
     assert (
-        "A exists with 2 message(s), and is replaced"
-        in (await commands.run("restore", "--replace", "--dry-run"))["text"]
+        "A exists with 2 messages, and is replaced" in (await commands.run("restore", "--replace", "--dry-run"))["text"]
     )
     assert "--replicas" in await commands.refusal("restore", "--replace", "--replicas=3")
     assert "no stream C" in await commands.refusal("restore", "--stream=C")

@@ -287,7 +287,7 @@ async def test_commands_of_the_how_to(fleet, s3, tmp_path):
         assert await read_payloads(js, "ORDERS_OLD") == [b"saved"]
         await js.api("STREAM.DELETE.ORDERS_OLD")
         assert "Removing no run" in await run_section("Remove old runs")
-        assert "1 message(s)" in await run_section("Back up all accounts to S3, encrypted")
+        assert "1 message" in await run_section("Back up all accounts to S3, encrypted")
         await js.api("STREAM.DELETE.ORDERS")
         await set_grant(fleet, "restore")
         await run_section("Restore all accounts")

@@ -328,7 +328,7 @@ async def test_no_timer_runs_while_a_stream_is_staged(commands, js):
             assert (await other.state("CLOCK"))["messages"] == (await other.state("A"))["consumer_count"] == 1
             running.process.send_signal(signal.SIGCONT)
             assert await trio.to_thread.run_sync(running.process.wait, 60) == 0, running.text()
-        assert "CLOCK is active; its limits have removed 1 message(s)" in running.text()
+        assert "CLOCK is active; its limits have removed 1 message" in running.text()
         assert [each.payload for each in await fetch(other, "A", "idle", 1)] == [b"stays"]
 
 

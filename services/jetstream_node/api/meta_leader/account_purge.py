@@ -24,6 +24,7 @@ from services.shared.engine.operations import META
 from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
 from services.shared.wire.stored_formats import PURGES_FORMAT
 
@@ -109,13 +110,15 @@ class AccountPurger:
         # The registry lacks the streams of an account that is no longer configured.
         await for_each_batch(list(self._meta.machine.by_group.values()), collect)
         total = len(remaining)
-        self._log.info(f"JetStream is purging account {quote(account_name)}, which has {total} stream(s)", about)
+        self._log.info(
+            f"JetStream is purging account {quote(account_name)}, which has {counted(total, 'stream')}", about
+        )
         async with trio.open_nursery() as nursery:
             for _ in range(HOLDERS_MAX):
                 nursery.start_soon(work)
         if errors:
             error, deleted = errors[0], total - len(remaining) - len(errors)
-            outcome = f"stopped after {deleted} of {total} stream(s), {remedy}: {error.description}"
+            outcome = f"stopped after {deleted} of {counted(total, 'stream')}, {remedy}: {error.description}"
             self._log.warn(f"The purge of account {quote(account_name)} has {outcome}", about)
             raise ApiError(error.err_code, f"the purge has {outcome}", code=error.code)
         self._log.info(f"JetStream has purged account {quote(account_name)}", about)

@@ -15,6 +15,7 @@ from services.jetstream_node.rpc.messages import GetUsage, Usage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry, Stream
+from services.shared.wire.plurals import counted
 
 MOVES_AT_ONCE: Final = 128
 """The moves that share a commit. Other requests get the lock in between."""
@@ -103,7 +104,7 @@ class MoveCommitter:
             try:
                 added = [peer for peer in selector.place_online(stream) if peer not in stream.assignment.hosts]
             except ApiError as error:
-                reason = f"{stream.config.num_replicas} replica(s), {error.description}"
+                reason = f"{counted(stream.config.num_replicas, 'replica')}, {error.description}"
                 unplaced.setdefault(reason, []).append(stream.assignment)
             else:
                 selector.sizes.add_replicas(stream, added)

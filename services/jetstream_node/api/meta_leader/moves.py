@@ -25,6 +25,7 @@ from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.plurals import counted
 from services.shared.wire.stored_formats import ABANDON_FORMAT
 
 NAMES_MAX: Final = 10
@@ -194,7 +195,7 @@ class StreamMover:
         if staying:
             raise ApiError(
                 ErrorCode.PEER_REMAP_FAILED,
-                f"peer remap failed: no other server can take {len(staying)} stream(s), such as "
+                f"peer remap failed: no other server can take {counted(len(staying), 'stream')}, such as "
                 f"{', '.join(staying[:NAMES_MAX])}; all other streams are leaving the server",
             )
 

@@ -34,6 +34,7 @@ from services.jetstream_node.streams.advisories import server_removed
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.operations import META, GroupStatus
 from services.shared.system.removal import Removal, RemovalStatus
+from services.shared.wire.plurals import counted
 from services.shared.wire.times import rfc3339
 
 
@@ -154,7 +155,7 @@ class NodeRemover:
         if lost := await self._list_leaderless(endangered):
             absent = self._join({host for each in lost for host in each.hosts if not is_online(host)})
             raise RemovalError(
-                f"{len(lost)} stream(s) may have messages only on nodes that are down ({absent}): "
+                f"{counted(len(lost), 'stream')} may have messages only on nodes that are down ({absent}): "
                 f"{name_streams(lost)}. Start those nodes and try again, or add --force to give up those messages"
             )
         for node_id in members:
@@ -201,7 +202,7 @@ class NodeRemover:
         ]
 
     def _describe_moves(self, hosted: Sequence[StreamAssignment]) -> RemovalStatus:
-        text = f"{len(hosted)} stream(s) left to move"
+        text = f"{counted(len(hosted), 'stream')} left to move"
         obstacles = [(each, self._context and find_move_obstacle(self._context, each)) for each in hosted]
         for assignment, obstacle in obstacles:
             if obstacle:
