@@ -7,8 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.router.accounts.import_installer import ImportInstaller
-from services.router.auth.authenticate import effective_limits
-from services.router.auth.result import ConnectionLimits
+from services.router.auth.result import ConnectionLimits, effective_limits
 from services.router.config.compiler import compile_router_config, initial_advertised_cluster
 from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import UNAUTHENTICATED, RouterConfig

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from services.router.auth.callout.delegation import select_result
 from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
 from services.router.auth.directory import (
-    Account,
     AuthDirectory,
     ConnectionType,
     ListenerKind,
@@ -25,17 +24,19 @@ from services.router.auth.directory import (
 )
 from services.router.auth.result import (
     ANONYMOUS,
+    PROXY_REQUIRED_MESSAGE,
     AuthContext,
     Authorized,
     AuthResult,
     AwaitAccount,
     CheckPassword,
-    ConnectionLimits,
     Delegate,
     Rejected,
     UserIdentity,
     claimed_identity,
-    min_limit,
+    effective_limits,
+    reject_auth,
+    reject_token,
 )
 from services.router.auth.trusted_proxies import UntrustedProxy, verify_proxy_signature
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
@@ -50,9 +51,6 @@ from services.shared.wire.quote import quote
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import CalloutOptions
     from services.shared.identity.certificates import PeerCertificate
-
-PROXY_REQUIRED_MESSAGE: Final = "proxy connection required"
-"""Debug message for a direct connection by a user that requires a proxy."""
 
 UNKNOWN_ADDRESS: Final = "unknown"
 """The `remote_ip` of a browser that may be behind a proxy. It is in no source network."""
@@ -112,39 +110,6 @@ def reject_over_limit(authorized: Authorized, *, log_text: str) -> Rejected:
         proxy_key=authorized.proxy_key,
         warning=authorized.warning,
     )
-
-
-def reject_auth(
-    identity: UserIdentity,
-    *,
-    reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE,
-    debug_texts: tuple[str, ...] = (),
-    proxy_key: str = "",
-) -> Rejected:
-    """Build an authentication failure. The peer sees only `Authorization Violation`."""
-    return Rejected(
-        err_text=errors.AUTHORIZATION_VIOLATION,
-        close_reason=reason,
-        log_text=identity.auth_error_message,
-        identity=identity,
-        debug_texts=debug_texts,
-        proxy_key=proxy_key,
-    )
-
-
-def reject_token(rejected: Rejected, reason: str) -> Rejected:
-    """Add to the log why a token of an identity provider was refused."""
-    return replace(rejected, log_text=f"{rejected.log_text} - {reason}")
-
-
-def effective_limits(account: Account, directory: AuthDirectory, user: User | None = None) -> ConnectionLimits:
-    """Return the tightest of the server, account and user limits."""
-    payload = [account.max_payload_bytes, directory.max_payload_bytes]
-    subscriptions = [account.max_subscriptions, directory.max_subscriptions]
-    if user is not None and user.credentials is not None:
-        payload.append(user.credentials.max_payload_bytes)
-        subscriptions.append(user.credentials.max_subscriptions)
-    return ConnectionLimits(max_payload_bytes=min_limit(*payload), max_subscriptions=min_limit(*subscriptions))
 
 
 class _AuthAttempt:

@@ -14,7 +14,6 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind
 from services.router.auth.jwt_validation import (
     InvalidJwtError,
@@ -24,7 +23,7 @@ from services.router.auth.jwt_validation import (
     validate_user_jwt,
 )
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
-from services.router.auth.result import Authorized, UserIdentity
+from services.router.auth.result import Authorized, UserIdentity, effective_limits
 from services.shared.config.options.accounts import AccountClaims
 from services.shared.identity.claim_rules import is_revoked_alike
 from services.shared.telemetry.redaction import repr_without

@@ -18,9 +18,8 @@ from typing import TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import PROXY_REQUIRED_MESSAGE, effective_limits
 from services.router.auth.directory import AuthDirectory, ListenerPolicy, User, UserKind
-from services.router.auth.result import Authorized, UserIdentity
+from services.router.auth.result import PROXY_REQUIRED_MESSAGE, Authorized, UserIdentity, effective_limits
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason

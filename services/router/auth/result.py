@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from services.router.auth.callout.subjects import REQUEST_SUBJECT
 from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import Account, ConnectionType, JwtCredentials, ListenerKind, User
+from services.router.auth.directory import Account, AuthDirectory, ConnectionType, JwtCredentials, ListenerKind, User
 from services.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
 from services.shared.telemetry.redaction import repr_without
+from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from services.shared.identity.certificates import PeerCertificate
 
 REDACTED: Final = "[REDACTED]"
+PROXY_REQUIRED_MESSAGE: Final = "proxy connection required"
+"""Debug message for a direct connection by a user that requires a proxy."""
 
 
 class AuthContext(Struct, frozen=True, kw_only=True):
@@ -225,6 +228,39 @@ PendingAuth: TypeAlias = CheckPassword | AwaitAccount | AwaitKeys | AwaitStreams
 """Results that require an asynchronous step."""
 
 AuthResult: TypeAlias = Authorized | Rejected | PendingAuth
+
+
+def reject_auth(
+    identity: UserIdentity,
+    *,
+    reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE,
+    debug_texts: tuple[str, ...] = (),
+    proxy_key: str = "",
+) -> Rejected:
+    """Build an authentication failure. The peer sees only `Authorization Violation`."""
+    return Rejected(
+        err_text=errors.AUTHORIZATION_VIOLATION,
+        close_reason=reason,
+        log_text=identity.auth_error_message,
+        identity=identity,
+        debug_texts=debug_texts,
+        proxy_key=proxy_key,
+    )
+
+
+def reject_token(rejected: Rejected, reason: str) -> Rejected:
+    """Add to the log why a token of an identity provider was refused."""
+    return replace(rejected, log_text=f"{rejected.log_text} - {reason}")
+
+
+def effective_limits(account: Account, directory: AuthDirectory, user: User | None = None) -> ConnectionLimits:
+    """Return the tightest of the server, account and user limits."""
+    payload = [account.max_payload_bytes, directory.max_payload_bytes]
+    subscriptions = [account.max_subscriptions, directory.max_subscriptions]
+    if user is not None and user.credentials is not None:
+        payload.append(user.credentials.max_payload_bytes)
+        subscriptions.append(user.credentials.max_subscriptions)
+    return ConnectionLimits(max_payload_bytes=min_limit(*payload), max_subscriptions=min_limit(*subscriptions))
 
 
 def claimed_identity(connect_options: ConnectOptions) -> UserIdentity:

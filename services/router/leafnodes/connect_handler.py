@@ -12,13 +12,12 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from services.router.accounts.permissions import PermissionCache
-from services.router.auth.authenticate import effective_limits
 from services.router.auth.connect_options import ConnectOptions, parse_connect_options
 from services.router.auth.directory import AuthDirectory, UserKind
 from services.router.auth.errors import MalformedConnectError
 from services.router.auth.logins import Login
 from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import Authorized, ConnectionLimits, Rejected
+from services.router.auth.result import Authorized, ConnectionLimits, Rejected, effective_limits
 from services.router.auth.stamp import VIA_LEAFNODE, encode_login, encode_site
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode

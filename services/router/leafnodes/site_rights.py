@@ -12,10 +12,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import effective_limits
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind, User, UserKind
-from services.router.auth.result import Authorized, Rejected, UserIdentity, min_limit
+from services.router.auth.result import Authorized, Rejected, UserIdentity, effective_limits, min_limit
 from services.router.leafnodes.policy import LeafPolicy
 from services.router.leafnodes.protocol import LeafConnect
 from services.router.leafnodes.registry import PendingLeaf

@@ -13,10 +13,9 @@ from typing import Final, TypeVar, assert_never
 from msgspec.structs import replace
 
 from services.router.accounts.imports import NO_IMPORTS
-from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, UserKind
 from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import Authorized, UserIdentity
+from services.router.auth.result import Authorized, UserIdentity, effective_limits
 from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.metadata import (

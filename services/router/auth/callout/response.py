@@ -12,7 +12,6 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import PROXY_REQUIRED_MESSAGE, reject_auth
 from services.router.auth.callout.users import authorize_callout_user, build_configured_user
 from services.router.auth.directory import AuthDirectory, User
 from services.router.auth.jwt_validation import (
@@ -22,7 +21,14 @@ from services.router.auth.jwt_validation import (
     InvalidJwtError,
     validate_user_jwt,
 )
-from services.router.auth.result import Authorized, Delegate, Rejected, UserIdentity
+from services.router.auth.result import (
+    PROXY_REQUIRED_MESSAGE,
+    Authorized,
+    Delegate,
+    Rejected,
+    UserIdentity,
+    reject_auth,
+)
 from services.shared.config.options.accounts import AccountClaims
 from services.shared.identity.errors import ClaimsError, NkeyError
 from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt

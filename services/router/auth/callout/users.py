@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, JwtCredentials, User, UserKind
 from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
 from services.router.auth.jwt_validation import InvalidJwtError, earliest_expiry, known_connection_types
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
-from services.router.auth.result import AuthContext, Authorized, UserIdentity
+from services.router.auth.result import AuthContext, Authorized, UserIdentity, effective_limits
 from services.shared.config.jwt.account_claims import tagged_user_usage
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, verify_jwt

@@ -9,7 +9,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.router.auth.authenticate import PROXY_REQUIRED_MESSAGE, effective_limits, reject_auth, reject_token
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory, ConnectionType, JwtCredentials, ListenerKind, User, UserKind
 from services.router.auth.issuers.keys import UnknownKeyError
@@ -25,7 +24,17 @@ from services.router.auth.issuers.tokens import (
     read_user_name,
 )
 from services.router.auth.recheck import SILENT_CLOSE, Close, RecheckResult, ReplacePermissions, violation
-from services.router.auth.result import AuthContext, Authorized, AwaitKeys, Rejected, UserIdentity
+from services.router.auth.result import (
+    PROXY_REQUIRED_MESSAGE,
+    AuthContext,
+    Authorized,
+    AwaitKeys,
+    Rejected,
+    UserIdentity,
+    effective_limits,
+    reject_auth,
+    reject_token,
+)
 from services.shared.config.options.issuers import IssuerOptions
 from services.shared.identity.permissions import UNLIMITED
 from services.shared.wire import errors
