@@ -243,7 +243,7 @@ pub(super) fn parse_control_line<'a, V: Copy, F>(
 }
 
 /// Parses the frame at the start of `input`.
-#[inline]
+#[inline(always)]
 pub fn next_frame<'a>(input: &'a [u8], limits: &Limits) -> Parsed<Frame<'a>> {
     if let Some(canonical) = parse_canonical_publish(input, limits) {
         return canonical;

@@ -121,10 +121,7 @@ impl BatchPublisher {
             let headers = if conn.admission.options.headers { self.headers.as_slice() } else { &[] };
             let prefix = matched.prefix(target).get(usize::from(headers.is_empty())..).unwrap_or(&[]);
             if headers.is_empty() {
-                for tail in tails {
-                    conn.out.push(prefix);
-                    push_input(&mut conn.out, buffer, tail.clone());
-                }
+                push_plain(&mut conn.out, prefix, buffer, tails);
             } else {
                 push_stamped(&mut conn.out, prefix, headers, (buffer, tails), &mut self.head);
             }
@@ -151,6 +148,15 @@ fn push_input(out: &mut OutBuf, buffer: &[u8], range: Tail) {
         out.push_borrowed(range.start, range.len());
     } else {
         out.push(buffer.get(range).unwrap_or(&[]));
+    }
+}
+
+/// Appends the messages as they arrived. Inlined into its caller, this loop has too few registers, and takes a quarter longer.
+#[inline(never)]
+fn push_plain(out: &mut OutBuf, prefix: &[u8], buffer: &[u8], tails: &[Tail]) {
+    for tail in tails {
+        out.push(prefix);
+        push_input(out, buffer, tail.clone());
     }
 }
 
