@@ -30,7 +30,10 @@ impl Replica {
     fn must_hold(&self, envelope: &Envelope, may_defer: bool) -> bool {
         self.is_unsynced()
             && !(may_defer && self.can_defer())
-            && !matches!(envelope.message, Message::ForwardedJoin { .. } | Message::TimeoutNow)
+            && !matches!(
+                envelope.message,
+                Message::ForwardedJoin { .. } | Message::TimeoutNow | Message::KeepAlive { .. }
+            )
     }
 
     fn is_unsynced(&self) -> bool {

@@ -77,6 +77,9 @@ impl Replica {
             self.due_ns = ctx.now_ns + ctx.settings.heartbeat_ns;
             return;
         }
+        if self.ask_silent_leader(ctx) {
+            return;
+        }
         if self.is_campaigning_early(ctx.now_ns) {
             self.campaign(true, false, ctx);
             let retry_ns = ctx.now_ns + ctx.settings.election_timeout_ns / EARLY_RETRY_DIVISOR;

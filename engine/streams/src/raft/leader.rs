@@ -253,6 +253,7 @@ impl Replica {
         }
         ctx.abort_snapshots(group, aborted);
         self.invite_missing_nodes(ctx);
+        self.ask_silent_followers(ctx);
         self.due_ns = now_ns + ctx.settings.heartbeat_ns;
     }
 

@@ -10,6 +10,9 @@ use crate::encoding::binary::{Reader, Writer};
 /// Encoding overhead of an `Append`, and of each entry in it.
 const APPEND_HEADER_BYTES: usize = 96;
 const ENTRY_HEADER_BYTES: usize = 13;
+/// The offset of a message's type in its encoding, and the type of `KeepAlive`.
+const TYPE_OFFSET: usize = 20;
+const KEEP_ALIVE: u8 = 16;
 /// No group ever reaches this term or index, and counting on from it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 
@@ -131,9 +134,18 @@ pub enum Message {
         index: u64,
         number: u32,
     },
+    /// The sender still leads or follows the receiver (see `keep_alive`). Release 1.1.0 and earlier ones ignore it.
+    KeepAlive {
+        is_response: bool,
+    },
 }
 
 impl Envelope {
+    /// Returns whether the encoded messages begin with a `KeepAlive`.
+    pub fn starts_with_keep_alive(bytes: &[u8]) -> bool {
+        bytes.get(TYPE_OFFSET) == Some(&KEEP_ALIVE)
+    }
+
     /// Appends the encoded message. Node IDs are omitted because the packet identifies them.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         if let Message::Append(append) = &self.message {
@@ -216,6 +228,10 @@ impl Envelope {
                 response.members.encode(&mut writer);
             }
             Message::Invite => writer.u8(12),
+            Message::KeepAlive { is_response } => {
+                writer.u8(KEEP_ALIVE);
+                writer.u8((*is_response).into());
+            }
             Message::ForwardedJoin { peer } => {
                 writer.u8(11);
                 writer.u64((*peer).into());
@@ -309,6 +325,7 @@ impl Envelope {
                 members: ConfState::decode(reader)?,
             }),
             12 => Message::Invite,
+            KEEP_ALIVE => Message::KeepAlive { is_response: reader.u8()? > 0 },
             11 => Message::ForwardedJoin { peer: reader.u64()?.into() },
             _ => return None,
         };
@@ -345,6 +362,7 @@ mod tests {
             Message::Quiesce { index: 5 },
             Message::Join,
             Message::Invite,
+            Message::KeepAlive { is_response: true },
             Message::ForwardedJoin { peer: PeerId { node: 3, storage_epoch: 4 } },
             Message::InstallSnapshot(InstallSnapshot { index: 1, index_term: 2, members, number: 3, last: true, data }),
             Message::SnapshotAck { index: 1, number: 2 },
@@ -354,6 +372,7 @@ mod tests {
             let envelope = Envelope { group: 7, from, to, term: 9, message };
             let mut bytes = Vec::new();
             envelope.encode(&mut bytes);
+            assert_eq!(Envelope::starts_with_keep_alive(&bytes), matches!(envelope.message, Message::KeepAlive { .. }));
             let mut reader = Reader(&bytes);
             assert_eq!(Envelope::decode(&mut reader, 1, 2), Some(envelope));
             assert!(reader.0.is_empty());

@@ -34,6 +34,7 @@ mod eviction;
 mod first_leader;
 mod health;
 mod invariants;
+mod keep_alive;
 mod leader;
 mod log;
 mod membership;

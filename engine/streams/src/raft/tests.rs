@@ -1,5 +1,6 @@
 //! Tests of the `MultiRaft` API. The simulator covers random faults.
 
+mod slow_links;
 mod waits;
 mod wal_reads;
 
@@ -18,7 +19,9 @@ pub(super) struct Cluster {
     pub(super) cut: Vec<(u32, u32)>,
     /// The indexes of the nodes that do not run. Packets for them wait.
     paused: Vec<usize>,
-    waiting: Vec<(u32, Vec<u8>)>,
+    /// While this is set, the packets on direct connections wait, as they do behind a burst of large entries.
+    is_congested: bool,
+    waiting: Vec<(u32, Path, Vec<u8>)>,
     packets: usize,
 }
 
@@ -28,7 +31,8 @@ impl Cluster {
             |node| MultiRaft::open(MemoryFiles::default(), RaftConfig::new(node, u64::from(node)), MS).unwrap().0;
         let nodes: Vec<_> = (1..=count).map(open).collect();
         let outputs = nodes.iter().map(|_| Ready::default()).collect();
-        Self { nodes, outputs, now_ns: MS, cut: Vec::new(), paused: Vec::new(), waiting: Vec::new(), packets: 0 }
+        let (cut, paused, waiting) = Default::default();
+        Self { nodes, outputs, now_ns: MS, cut, paused, is_congested: false, waiting, packets: 0 }
     }
 
     pub(super) fn create(&mut self, group: GroupId) {
@@ -68,7 +72,8 @@ impl Cluster {
                 if node.is_writing() || node.next_due_ns().is_some_and(|due_ns| due_ns <= self.now_ns) {
                     node.ready(self.now_ns, ready);
                     let from = node.peer_id().node;
-                    packets.extend(ready.packets.drain(..).filter(|(to, _)| !self.cut.contains(&(from, *to))));
+                    let sent = ready.packets.drain(..).filter(|(to, _)| !self.cut.contains(&(from, *to)));
+                    packets.extend(sent.map(|(to, packet)| (to, node.choose_path(to, &packet, self.now_ns), packet)));
                 }
                 if self.now_ns.is_multiple_of(10 * MS) && node.replicas.len() < 100 {
                     assert_eq!(node.check_invariants(), Ok(()));
@@ -76,7 +81,9 @@ impl Cluster {
             }
             self.packets += packets.len();
             self.waiting.extend(packets);
-            for (to, packet) in self.waiting.extract_if(.., |(to, _)| !self.paused.contains(&(*to as usize - 1))) {
+            let is_delayed =
+                |to, path| self.paused.contains(&(to as usize - 1)) || self.is_congested && path == Path::Direct;
+            for (to, _, packet) in self.waiting.extract_if(.., |(to, path, _)| !is_delayed(*to, *path)) {
                 self.nodes[to as usize - 1].step(&packet, self.now_ns);
             }
         }

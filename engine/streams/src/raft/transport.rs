@@ -1,11 +1,11 @@
 //! Node liveness and packet framing. Messages of all groups to one node share packets.
 //!
-//! A heartbeat is a packet without messages. It always takes the route, and other packets may bypass the routers. Only what
-//! has taken the route shows that a node is alive, because clients cannot reach a leader without its router.
+//! A heartbeat is a packet with no other messages than keep-alives. It always takes the route, and other packets may bypass the
+//! routers. Only what has taken the route shows that a node is alive, because clients cannot reach a leader without its router.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::Envelope;
+use super::message::{Envelope, Message};
 use crate::encoding::binary::{Reader, Writer};
 
 /// A new packet is started once the current one exceeds this size.
@@ -22,6 +22,8 @@ struct Node {
     incarnation: u32,
     last_heartbeat_ns: u64,
     is_heartbeat_queued: bool,
+    /// The encoded messages that the queued heartbeat carries.
+    keep_alives: Vec<u8>,
     /// The node shares a group with this one and needs heartbeats.
     shares_group: bool,
     packets: Vec<Vec<u8>>,
@@ -132,6 +134,11 @@ impl Nodes {
         if envelope.to.node == self.me {
             return;
         }
+        if matches!(envelope.message, Message::KeepAlive { .. }) {
+            let peer = self.peers.entry(envelope.to.node).or_default();
+            peer.is_heartbeat_queued = true;
+            return envelope.encode(&mut peer.keep_alives);
+        }
         let last = self.peers.get(&envelope.to.node).and_then(|peer| peer.packets.last());
         let header = last.is_none_or(|packet| packet.len() > PACKET_BYTES).then(|| self.build_header());
         let packets = &mut self.peers.entry(envelope.to.node).or_default().packets;
@@ -151,8 +158,9 @@ impl Nodes {
 
     /// Returns the path for a packet. It may be direct only while heartbeats pass in both directions.
     pub fn choose_path(&self, node: u32, packet: &[u8], now_ns: u64) -> Path {
-        let is_direct = packet.len() > HEADER_BYTES && self.shares_group(node) && self.is_alive(node, now_ns);
-        if is_direct {
+        let messages = packet.get(HEADER_BYTES..).unwrap_or(&[]);
+        let is_heartbeat = messages.is_empty() || Envelope::starts_with_keep_alive(messages);
+        if !is_heartbeat && self.shares_group(node) && self.is_alive(node, now_ns) {
             Path::Direct
         } else {
             Path::Route
@@ -198,7 +206,8 @@ impl Nodes {
     pub fn take_packets(&mut self, to: &mut Vec<(u32, Vec<u8>)>) {
         let header = self.peers.values().any(|peer| peer.is_heartbeat_queued).then(|| self.build_header());
         for (node, peer) in &mut self.peers {
-            let heartbeat = std::mem::take(&mut peer.is_heartbeat_queued).then(|| header.clone()).flatten();
+            let mut heartbeat = std::mem::take(&mut peer.is_heartbeat_queued).then(|| header.clone()).flatten();
+            heartbeat.iter_mut().for_each(|packet| packet.append(&mut peer.keep_alives));
             for mut packet in heartbeat.into_iter().chain(peer.packets.drain(..)) {
                 let checksum = crc32c::crc32c(&packet[4..]);
                 packet[..4].copy_from_slice(&checksum.to_le_bytes());
@@ -247,7 +256,6 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::Message;
     use super::super::types::PeerId;
     use super::*;
 
