@@ -19,6 +19,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
+from services.shared.identity.passwords import is_bcrypt
 from services.shared.net.tls import ChecksFor
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
@@ -43,6 +44,8 @@ ROUTES_STARTUP_TIMEOUT_S: Final = 0.5
 """Maximum wait for the first route to each peer at startup. It is short, because a silent peer uses all of it."""
 INTEREST_TIMEOUT_S: Final = 2.0
 """Maximum further wait for the interest of the peers that have answered. Clients use the other nodes meanwhile."""
+BCRYPT_TIMEOUT_S: Final = 5.0
+"""Replaces both of these if the routes' password is a bcrypt hash, because a peer checks it again for each route."""
 INTEREST_POLL_S: Final = 0.005
 
 
@@ -152,9 +155,11 @@ class ClusterService:
         Before that, a request for a stream or a service on another node would get "no responders".
         """
         if self._routes is not None:
-            with trio.move_on_after(ROUTES_STARTUP_TIMEOUT_S):
+            cluster = enabled_cluster(self._config.options)
+            is_hashed = cluster is not None and is_bcrypt(cluster.password)
+            with trio.move_on_after(BCRYPT_TIMEOUT_S if is_hashed else ROUTES_STARTUP_TIMEOUT_S):
                 await self._routes.dialer.tried.wait()
-            with trio.move_on_after(INTEREST_TIMEOUT_S):
+            with trio.move_on_after(BCRYPT_TIMEOUT_S if is_hashed else INTEREST_TIMEOUT_S):
                 while not self._ask_for_interest(self._routes.mesh):
                     await trio.sleep(INTEREST_POLL_S)
 
