@@ -35,7 +35,7 @@ async def test_first_client_waits_for_slow_checks_of_a_hashed_route_password(mon
         return f'cluster {{ name: C, listen: "{cluster.routes[name]}", routes: [{urls}], {login} }}\n'
 
     async def check_slowly(check, **_):
-        await pace(BCRYPT_S)
+        await pace(BCRYPT_S, why="a hash of a high cost takes this long")
         return check.password == ROUTE_PASSWORD
 
     monkeypatch.setattr(SimulatedCluster, "_cluster_block", cluster_block)
