@@ -80,6 +80,11 @@ fn regression_seeds_pass() {
 }
 
 #[test]
+fn read_on_a_follower_outlasts_the_members_that_it_waited_for() {
+    run_config(1_000_227, SimConfig { steps: 1000, ..CONFIG });
+}
+
+#[test]
 fn snapshot_survives_a_late_duplicate_of_its_first_chunk() {
     run_config(251, CONFIG);
 }

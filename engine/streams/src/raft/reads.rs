@@ -91,10 +91,17 @@ impl Replica {
         has_quorum && self.applying_index.min(self.commit) >= *index
     }
 
-    /// Ends the round if it is complete or its leader is gone.
+    /// Returns whether a follower's round needs a response from peers that have left the group, and so get no probe.
+    fn needs_former_members(&self, round: &Round) -> bool {
+        let Some((_, members)) = round.index.as_ref().filter(|_| round.leader != self.me) else { return false };
+        let may_respond = |peer| peer == self.me || round.responders.contains(&peer) || self.members().contains(peer);
+        !members.has_quorum(may_respond)
+    }
+
+    /// Ends the round if it is complete, or can no longer become so.
     fn settle_round(&mut self) {
         let Some(round) = &self.reads.round else { return };
-        if round.term != self.term || Some(round.leader) != self.known_leader() {
+        if round.term != self.term || Some(round.leader) != self.known_leader() || self.needs_former_members(round) {
             self.reads.round = None;
         } else if self.is_round_complete(round) {
             (self.reads.confirmed, self.reads.round) = (round.covers, None);
