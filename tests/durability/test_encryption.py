@@ -205,7 +205,10 @@ async def test_power_loss_during_the_rewrite_loses_nothing(fleet):
         return count
 
     for settings, count in ((KEY, 1), (NEW_KEY, 15)):
+        is_ahead = rewritten() >= count
         cluster.start(jetstream=settings)
+        if is_ahead:  # The earlier run was killed late, so the count cannot show that this one has stored its key.
+            await cluster.wait_listening()
         await eventually(lambda count=count: rewritten() >= count, within_s=RECOVERY_S)
         fleet.kill("n1")
         power.cut_power()

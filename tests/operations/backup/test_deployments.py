@@ -231,7 +231,7 @@ async def test_jwts_and_their_streams_are_restored_onto_empty_nodes(fleet, tmp_p
     await nats(old, app, "kv", "add", "settings", "--replicas=2")
     await nats(old, app, "kv", "put", "settings", "colour", "red")
     flags = ["backup", "--creds", system, "--server"]
-    assert "3 JWT(s)" in (await natsfleet.run("backup", *flags, url(old), "--all-accounts")).out
+    assert "3 JWTs" in (await natsfleet.run("backup", *flags, url(old), "--all-accounts")).out
     for name in ("a1", "a2"):
         fleet.kill(name)
     new = start("b1", "b2")
