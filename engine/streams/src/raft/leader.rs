@@ -223,9 +223,7 @@ impl Replica {
         let timeout_ns = ctx.settings.election_timeout_ns;
         let Some(leader_state) = self.leader_state() else { return };
         if now_ns >= leader_state.check_quorum_ns && !ctx.has_just_resumed {
-            let is_active = |peer| {
-                leader_state.map_progress_or(peer, true, |progress| now_ns < progress.last_contact_ns + timeout_ns)
-            };
+            let is_active = |peer| leader_state.map_progress_or(peer, true, |progress| progress.is_active(ctx));
             if !self.members().has_quorum(is_active) {
                 return self.become_follower(self.term, None, ctx);
             }

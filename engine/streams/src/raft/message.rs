@@ -10,9 +10,9 @@ use crate::encoding::binary::{Reader, Writer};
 /// Encoding overhead of an `Append`, and of each entry in it.
 const APPEND_HEADER_BYTES: usize = 96;
 const ENTRY_HEADER_BYTES: usize = 13;
-/// The offset of a message's type in its encoding, and the type of `KeepAlive`.
+/// The offset of a message's type in its encoding, and the type of `Echo`.
 const TYPE_OFFSET: usize = 20;
-const KEEP_ALIVE: u8 = 16;
+const ECHO: u8 = 17;
 /// No group ever reaches this term or index, and counting on from it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 
@@ -138,12 +138,19 @@ pub enum Message {
     KeepAlive {
         is_response: bool,
     },
+    /// Starts each heartbeat of a node, and belongs to no group. Release 1.1.0 and earlier ones ignore it.
+    Echo {
+        /// The time on the sender's clock.
+        sent_ns: u64,
+        /// `sent_ns` of the receiver's last heartbeat, or 0 if its heartbeats do not arrive.
+        echoed_ns: u64,
+    },
 }
 
 impl Envelope {
-    /// Returns whether the encoded messages begin with a `KeepAlive`.
-    pub fn starts_with_keep_alive(bytes: &[u8]) -> bool {
-        bytes.get(TYPE_OFFSET) == Some(&KEEP_ALIVE)
+    /// Returns whether the encoded messages begin with an `Echo`.
+    pub fn starts_with_echo(bytes: &[u8]) -> bool {
+        bytes.get(TYPE_OFFSET) == Some(&ECHO)
     }
 
     /// Appends the encoded message. Node IDs are omitted because the packet identifies them.
@@ -229,8 +236,13 @@ impl Envelope {
             }
             Message::Invite => writer.u8(12),
             Message::KeepAlive { is_response } => {
-                writer.u8(KEEP_ALIVE);
+                writer.u8(16);
                 writer.u8((*is_response).into());
+            }
+            Message::Echo { sent_ns, echoed_ns } => {
+                writer.u8(ECHO);
+                writer.u64(*sent_ns);
+                writer.u64(*echoed_ns);
             }
             Message::ForwardedJoin { peer } => {
                 writer.u8(11);
@@ -325,7 +337,8 @@ impl Envelope {
                 members: ConfState::decode(reader)?,
             }),
             12 => Message::Invite,
-            KEEP_ALIVE => Message::KeepAlive { is_response: reader.u8()? > 0 },
+            16 => Message::KeepAlive { is_response: reader.u8()? > 0 },
+            ECHO => Message::Echo { sent_ns: reader.u64()?, echoed_ns: reader.u64()? },
             11 => Message::ForwardedJoin { peer: reader.u64()?.into() },
             _ => return None,
         };
@@ -363,6 +376,7 @@ mod tests {
             Message::Join,
             Message::Invite,
             Message::KeepAlive { is_response: true },
+            Message::Echo { sent_ns: 1, echoed_ns: 2 },
             Message::ForwardedJoin { peer: PeerId { node: 3, storage_epoch: 4 } },
             Message::InstallSnapshot(InstallSnapshot { index: 1, index_term: 2, members, number: 3, last: true, data }),
             Message::SnapshotAck { index: 1, number: 2 },
@@ -372,7 +386,7 @@ mod tests {
             let envelope = Envelope { group: 7, from, to, term: 9, message };
             let mut bytes = Vec::new();
             envelope.encode(&mut bytes);
-            assert_eq!(Envelope::starts_with_keep_alive(&bytes), matches!(envelope.message, Message::KeepAlive { .. }));
+            assert_eq!(Envelope::starts_with_echo(&bytes), matches!(envelope.message, Message::Echo { .. }));
             let mut reader = Reader(&bytes);
             assert_eq!(Envelope::decode(&mut reader, 1, 2), Some(envelope));
             assert!(reader.0.is_empty());

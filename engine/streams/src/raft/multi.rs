@@ -440,6 +440,7 @@ impl<F: WalFiles> MultiRaft<F> {
         while let Some(envelope) = Envelope::decode(&mut reader, node, self.settings.node) {
             match envelope.message {
                 _ if !envelope.is_in_range() => {}
+                Message::Echo { sent_ns, echoed_ns } => self.nodes.handle_echo(node, sent_ns, echoed_ns),
                 Message::Survey { round } if envelope.to.storage_epoch != 0 && self.settings.knows_probes => {
                     self.handle_probe(&envelope, round)
                 }

@@ -62,7 +62,7 @@ impl<F: WalFiles> MultiRaft<F> {
     pub fn take_early_packets(&mut self, now_ns: u64, packets: &mut Vec<(u32, Vec<u8>)>) {
         self.replicate(now_ns);
         if self.nodes.has_packets() {
-            self.nodes.take_packets(packets);
+            self.nodes.take_packets(now_ns, packets);
         }
     }
 
@@ -104,7 +104,7 @@ impl<F: WalFiles> MultiRaft<F> {
         out.members.append(&mut self.changes);
         out.notices.append(&mut self.notices);
         if self.nodes.has_packets() {
-            self.nodes.take_packets(&mut out.packets);
+            self.nodes.take_packets(now_ns, &mut out.packets);
         }
     }
 

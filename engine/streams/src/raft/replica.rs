@@ -138,8 +138,8 @@ pub struct Replica {
     /// Until this time, the first voter of a new group campaigns ahead of its election timeout.
     pub early_campaign_until_ns: u64,
     pub last_contact_ns: u64,
-    /// This follower has sent its leader a keep-alive since its election timer was last reset.
-    pub has_asked_leader: bool,
+    /// When this follower sent its leader a keep-alive, if it has since its election timer was last reset.
+    pub asked_leader_ns: Option<u64>,
     pub incoming_snapshot: Option<Box<IncomingSnapshot>>,
     pub recovery: Recovery,
     pub reads: Reads,
@@ -187,7 +187,7 @@ impl Replica {
             due_ns: 0,
             early_campaign_until_ns: 0,
             last_contact_ns: 0,
-            has_asked_leader: false,
+            asked_leader_ns: None,
             incoming_snapshot: None,
             recovery: Recovery::default(),
             reads: Reads::default(),
@@ -428,7 +428,7 @@ impl Replica {
     pub(super) fn reset_election_timeout(&mut self, ctx: &mut Context<'_>) {
         let spread = u32::try_from(ctx.settings.election_timeout_ns / 1024).unwrap_or(u32::MAX);
         let timeout_ns = ctx.settings.election_timeout_ns + u64::from(ctx.rng.below(spread)) * 1024;
-        (self.due_ns, self.has_asked_leader) = (ctx.now_ns + timeout_ns, false);
+        (self.due_ns, self.asked_leader_ns) = (ctx.now_ns + timeout_ns, None);
     }
 
     fn handle_append(&mut self, from: PeerId, append: Append, ctx: &mut Context<'_>) {

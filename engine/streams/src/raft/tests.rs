@@ -21,6 +21,8 @@ pub(super) struct Cluster {
     paused: Vec<usize>,
     /// While this is set, the packets on direct connections wait, as they do behind a burst of large entries.
     is_congested: bool,
+    /// While this is set, all packets take it.
+    relay: Option<slow_links::Relay>,
     waiting: Vec<(u32, Path, Vec<u8>)>,
     packets: usize,
 }
@@ -32,7 +34,7 @@ impl Cluster {
         let nodes: Vec<_> = (1..=count).map(open).collect();
         let outputs = nodes.iter().map(|_| Ready::default()).collect();
         let (cut, paused, waiting) = Default::default();
-        Self { nodes, outputs, now_ns: MS, cut, paused, is_congested: false, waiting, packets: 0 }
+        Self { nodes, outputs, now_ns: MS, cut, paused, is_congested: false, relay: None, waiting, packets: 0 }
     }
 
     pub(super) fn create(&mut self, group: GroupId) {
@@ -73,12 +75,18 @@ impl Cluster {
                     node.ready(self.now_ns, ready);
                     let from = node.peer_id().node;
                     let sent = ready.packets.drain(..).filter(|(to, _)| !self.cut.contains(&(from, *to)));
-                    packets.extend(sent.map(|(to, packet)| (to, node.choose_path(to, &packet, self.now_ns), packet)));
+                    for (to, packet) in sent {
+                        match &mut self.relay {
+                            Some(relay) => relay.send(from, to, packet, self.now_ns),
+                            None => packets.push((to, node.choose_path(to, &packet, self.now_ns), packet)),
+                        }
+                    }
                 }
                 if self.now_ns.is_multiple_of(10 * MS) && node.replicas.len() < 100 {
                     assert_eq!(node.check_invariants(), Ok(()));
                 }
             }
+            packets.extend(self.relay.iter_mut().flat_map(|relay| relay.take_arrived(self.now_ns)));
             self.packets += packets.len();
             self.waiting.extend(packets);
             let is_delayed =

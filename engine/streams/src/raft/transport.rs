@@ -1,17 +1,20 @@
 //! Node liveness and packet framing. Messages of all groups to one node share packets.
 //!
-//! A heartbeat is a packet with no other messages than keep-alives. It always takes the route, and other packets may bypass the
+//! A heartbeat is a packet with an `Echo` and any keep-alives. It always takes the route, and other packets may bypass the
 //! routers. Only what has taken the route shows that a node is alive, because clients cannot reach a leader without its router.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Envelope, Message};
+use super::types::PeerId;
 use crate::encoding::binary::{Reader, Writer};
 
 /// A new packet is started once the current one exceeds this size.
 const PACKET_BYTES: usize = 256 << 10;
 /// Checksum, node, incarnation, meta group id, and whether the disk is full.
 const HEADER_BYTES: usize = 21;
+/// A round trip that takes more than this many timeouts counts as failed.
+const ROUND_TRIP_TIMEOUTS_MAX: u64 = 10;
 
 #[derive(Debug, Default)]
 struct Node {
@@ -21,12 +24,21 @@ struct Node {
     /// Changes each time the node's process starts.
     incarnation: u32,
     last_heartbeat_ns: u64,
+    /// The fields of the node's last `Echo`, or 0 if it has sent none since it returned.
+    sent_ns: u64,
+    echoed_ns: u64,
     is_heartbeat_queued: bool,
     /// The encoded messages that the queued heartbeat carries.
     keep_alives: Vec<u8>,
     /// The node shares a group with this one and needs heartbeats.
     shares_group: bool,
     packets: Vec<Vec<u8>>,
+}
+
+impl Node {
+    fn is_alive(&self, now_ns: u64, timeout_ns: u64) -> bool {
+        self.last_contact_ns.is_some_and(|last_contact_ns| now_ns < last_contact_ns + timeout_ns)
+    }
 }
 
 /// The way that a packet takes between two nodes.
@@ -80,8 +92,7 @@ impl Nodes {
 
     /// Returns whether `node` is this node or sent a packet within the timeout.
     pub fn is_alive(&self, node: u32, now_ns: u64) -> bool {
-        let last_contact_ns = self.peers.get(&node).and_then(|peer| peer.last_contact_ns);
-        node == self.me || last_contact_ns.is_some_and(|last_contact_ns| now_ns < last_contact_ns + self.timeout_ns)
+        node == self.me || self.peers.get(&node).is_some_and(|peer| peer.is_alive(now_ns, self.timeout_ns))
     }
 
     /// Returns whether `node` is this node, or has been sending for `margin_ns` and stays alive for at least as long.
@@ -90,6 +101,19 @@ impl Nodes {
     pub fn is_in_contact(&self, node: u32, now_ns: u64, margin_ns: u64) -> bool {
         let is_settled = |peer: &Node| peer.last_contact_ns >= Some(peer.returned_ns + margin_ns);
         node == self.me || self.is_alive(node, now_ns + margin_ns) && self.peers.get(&node).is_some_and(is_settled)
+    }
+
+    /// Returns whether a heartbeat that this node sent at `sent_ns`, or the response to it, is still waiting on the route.
+    /// Both nodes then receive each other's packets, but late.
+    pub fn is_in_transit(&self, node: u32, sent_ns: u64, now_ns: u64) -> bool {
+        self.is_alive(node, now_ns)
+            && self.peers.get(&node).is_some_and(|peer| (1..sent_ns).contains(&peer.echoed_ns))
+            && now_ns < sent_ns + ROUND_TRIP_TIMEOUTS_MAX * self.timeout_ns
+    }
+
+    pub fn handle_echo(&mut self, node: u32, sent_ns: u64, echoed_ns: u64) {
+        let peer = self.peers.entry(node).or_default();
+        (peer.sent_ns, peer.echoed_ns) = (sent_ns, echoed_ns);
     }
 
     /// Returns when the node's last packet arrived, or 0 if none has.
@@ -158,8 +182,7 @@ impl Nodes {
 
     /// Returns the path for a packet. It may be direct only while heartbeats pass in both directions.
     pub fn choose_path(&self, node: u32, packet: &[u8], now_ns: u64) -> Path {
-        let messages = packet.get(HEADER_BYTES..).unwrap_or(&[]);
-        let is_heartbeat = messages.is_empty() || Envelope::starts_with_keep_alive(messages);
+        let is_heartbeat = Envelope::starts_with_echo(packet.get(HEADER_BYTES..).unwrap_or(&[]));
         if !is_heartbeat && self.shares_group(node) && self.is_alive(node, now_ns) {
             Path::Direct
         } else {
@@ -203,11 +226,17 @@ impl Nodes {
     }
 
     /// Checksums the queued packets and moves them to `to`.
-    pub fn take_packets(&mut self, to: &mut Vec<(u32, Vec<u8>)>) {
+    pub fn take_packets(&mut self, now_ns: u64, to: &mut Vec<(u32, Vec<u8>)>) {
         let header = self.peers.values().any(|peer| peer.is_heartbeat_queued).then(|| self.build_header());
         for (node, peer) in &mut self.peers {
             let mut heartbeat = std::mem::take(&mut peer.is_heartbeat_queued).then(|| header.clone()).flatten();
-            heartbeat.iter_mut().for_each(|packet| packet.append(&mut peer.keep_alives));
+            if let Some(packet) = &mut heartbeat {
+                let echoed_ns = if peer.is_alive(now_ns, self.timeout_ns) { peer.sent_ns } else { 0 };
+                let (from, to) = (PeerId::default(), PeerId::default());
+                Envelope { group: 0, from, to, term: 0, message: Message::Echo { sent_ns: now_ns, echoed_ns } }
+                    .encode(packet);
+                packet.append(&mut peer.keep_alives);
+            }
             for mut packet in heartbeat.into_iter().chain(peer.packets.drain(..)) {
                 let checksum = crc32c::crc32c(&packet[4..]);
                 packet[..4].copy_from_slice(&checksum.to_le_bytes());
@@ -247,7 +276,7 @@ impl Nodes {
             _ => LivenessChange::Reconnected,
         };
         if change != LivenessChange::Unchanged {
-            peer.returned_ns = now_ns;
+            (peer.returned_ns, peer.sent_ns, peer.echoed_ns) = (now_ns, 0, 0);
         }
         (peer.last_contact_ns, peer.incarnation) = (Some(now_ns), incarnation);
         Some((node, change, reader))
@@ -256,7 +285,6 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::types::PeerId;
     use super::*;
 
     #[test]
@@ -265,7 +293,7 @@ mod tests {
         one.set_peers([1, 2].into_iter());
         let mut packets = Vec::new();
         assert_eq!(one.send_heartbeats(5, 30), Some(35));
-        one.take_packets(&mut packets);
+        one.take_packets(5, &mut packets);
         one.send_heartbeats(20, 30);
         assert!(!one.has_packets() && packets.len() == 1 && packets[0].0 == 2);
         let receive = |two: &mut Nodes, packet: &[u8], now_ns| {
@@ -279,7 +307,7 @@ mod tests {
         let mut restarted = Nodes::new(1, 11, 100);
         restarted.set_peers([2].into_iter());
         restarted.send_heartbeats(5, 30);
-        restarted.take_packets(&mut packets);
+        restarted.take_packets(5, &mut packets);
         assert_eq!(receive(&mut two, &packets[1].1, 501), Some((1, LivenessChange::Restarted)));
         packets[1].1[5] ^= 1;
         assert_eq!(receive(&mut two, &packets[1].1, 502), None);
@@ -294,7 +322,7 @@ mod tests {
         one.send(&Envelope { group: 1, from, to, term: 1, message: Message::Survey { round: 1 } });
         one.send_heartbeats(5, 30);
         let mut packets = Vec::new();
-        one.take_packets(&mut packets);
+        one.take_packets(5, &mut packets);
         let [(_, heartbeat), (_, data)] = &packets[..] else { panic!("a message does not replace the heartbeat") };
         assert!(two.receive(data, Path::Direct, 10).is_none());
         assert_eq!(two.choose_path(1, data, 10), Path::Route);

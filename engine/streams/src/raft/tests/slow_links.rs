@@ -1,8 +1,103 @@
-//! Groups whose messages wait on the direct connections (`docs/design/raft.md#connections`).
+//! Groups whose messages wait on a slow link (`docs/design/raft.md#connections`).
+
+use std::collections::BTreeMap;
 
 use super::*;
 
 const GROUP: GroupId = 7;
+
+/// Routes that carry 100 bytes in each millisecond, in order.
+#[derive(Default)]
+pub(super) struct Relay {
+    /// When the last packet from one node to another arrives.
+    busy_until_ns: BTreeMap<(u32, u32), u64>,
+    /// The time of arrival and the receiver of each packet.
+    packets: Vec<(u64, u32, Vec<u8>)>,
+}
+
+impl Relay {
+    pub(super) fn send(&mut self, from: u32, to: u32, packet: Vec<u8>, now_ns: u64) {
+        let arrival_ns = self.busy_until_ns.entry((from, to)).or_default();
+        *arrival_ns = now_ns.max(*arrival_ns) + packet.len() as u64 * MS / 100;
+        self.packets.push((*arrival_ns, to, packet));
+    }
+
+    pub(super) fn take_arrived(&mut self, now_ns: u64) -> Vec<(u32, Path, Vec<u8>)> {
+        let arrived = self.packets.extract_if(.., |(arrival_ns, ..)| *arrival_ns <= now_ns);
+        arrived.map(|(_, to, packet)| (to, Path::Route, packet)).collect()
+    }
+}
+
+/// Returns a cluster on a relay, in which each of the `busy` groups has sent entries that take 5 s to arrive. Groups 1 to 3
+/// have different leaders, and each has an entry behind those.
+fn backlogged(busy: &[GroupId]) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    (1..=6).for_each(|group| cluster.create(group));
+    cluster.run(3000);
+    (1..=3).for_each(|group| cluster.commit(group, b"first"));
+    cluster.outputs.iter_mut().for_each(|ready| *ready = Ready::default());
+    cluster.relay = Some(Relay::default());
+    for _ in 0..50 {
+        for &group in busy {
+            let leader = cluster.leader(group);
+            cluster.nodes[leader].propose(group, vec![0; 10_000], cluster.now_ns).unwrap();
+        }
+        cluster.run(1);
+    }
+    for group in 1..=3 {
+        let leader = cluster.leader(group);
+        cluster.nodes[leader].propose(group, b"second".to_vec(), cluster.now_ns).unwrap();
+    }
+    cluster
+}
+
+#[test]
+fn backlog_on_the_relay_changes_no_role() {
+    for busy in [&[4][..], &[4, 5], &[4, 5, 6]] {
+        let mut cluster = backlogged(busy);
+        cluster.run(15_000);
+        for ready in &cluster.outputs {
+            assert_eq!(ready.roles, [], "{busy:?}");
+            assert_eq!(ready.committed.len(), 3 + 50 * busy.len(), "{busy:?}");
+        }
+    }
+}
+
+#[test]
+fn group_that_wakes_behind_a_steady_backlog_keeps_its_leader() {
+    let mut cluster = backlogged(&[]);
+    // Each round adds what the route carries meanwhile, and the first 100 rounds add half as much again.
+    for round in 0..300 {
+        let (leader, bytes) = (cluster.leader(4), if round < 100 { 7000 } else { 4700 });
+        cluster.nodes[leader].propose(4, vec![0; bytes], cluster.now_ns).unwrap();
+        if round == 200 {
+            cluster.nodes[leader].propose(1, b"third".to_vec(), cluster.now_ns).unwrap();
+        }
+        cluster.run(50);
+    }
+    assert!(cluster.outputs.iter().all(|ready| ready.roles.is_empty()));
+    assert!(cluster.outputs.iter().all(|ready| ready.committed.iter().any(|entry| &entry.data[..] == b"third")));
+}
+
+#[test]
+fn leader_whose_packets_are_lost_steps_down_although_its_followers_are_alive() {
+    let mut cluster = backlogged(&[]);
+    let leader = cluster.leader(1);
+    cluster.cut.extend((1..=3).map(|to| (leader as u32 + 1, to)));
+    cluster.run(2300);
+    assert_ne!(cluster.nodes[leader].role(1), Some(Role::Leader));
+}
+
+#[test]
+fn backlog_on_the_relay_does_not_delay_the_election_after_a_crash() {
+    let mut cluster = backlogged(&[4]);
+    let leader = cluster.leader(1);
+    cluster.run(2000);
+    cluster.relay = None;
+    cluster.paused.push(leader);
+    cluster.run(1600);
+    assert!((0..3).any(|at| at != leader && cluster.nodes[at].role(1) == Some(Role::Leader)));
+}
 
 /// Returns a cluster and its leader, whose proposal waits on the direct connections.
 fn congested() -> (Cluster, usize) {
