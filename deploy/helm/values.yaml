@@ -4,7 +4,7 @@
 container:
   image:
     repository: natsfleet
-    tag: 1.1.0
+    tag: 1.2.0
   merge:
     securityContext: &restricted
       allowPrivilegeEscalation: false

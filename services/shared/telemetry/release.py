@@ -12,7 +12,7 @@ COMPATIBLE_RELEASE: Final = "2.15.1"
 """The nats-server release that natsfleet is compatible with."""
 
 PRODUCT: Final = "natsfleet"
-PRODUCT_VERSION: Final = "1.1.0"
+PRODUCT_VERSION: Final = "1.2.0"
 """natsfleet's version. spec/generate.py copies it from pyproject.toml."""
 
 STORE_FORMAT_MAX: Final = 12
