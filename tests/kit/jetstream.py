@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -67,8 +68,8 @@ class JetStreamClient:
 
     async def open(self) -> JetStreamClient:
         """Subscribe to the reply inbox."""
-        # Requests can outlive their client, so the inbox is unique per server and client.
-        self._inbox = f"_INBOX.{self.client.info['server_id']}.{self.client.info['client_id']}"
+        # Requests can outlive their client, so the inbox is unique. A restarted router uses its client IDs again.
+        self._inbox = f"_INBOX.{self.client.info['server_id']}.{self.client.info['client_id']}-{time.time_ns():x}"
         await self.client.subscribe(f"{self._inbox}.>", sid="js")
         return self
 
