@@ -13,6 +13,7 @@ from tests.kit.jetstream import JetStreamClient, header_block, jetstream_client
 from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster
 from tests.kit.planted_errors import PlantedErrors
 from tests.kit.ports import free_ports
+from tests.kit.raw_client import raw_client
 from tests.operations.backup.commands import Commands
 
 
@@ -28,8 +29,9 @@ async def test_swap_fails_no_publish(fleet, tmp_path, count):
     acks = {(node, stream): [] for node in nodes for stream in streams}
 
     async def publish(node, stream):
-        async with jetstream_client(fleet[node]) as js:
-            strict = await JetStreamClient(js.client).open()  # It fails on a second ack.
+        async with raw_client(fleet[node]) as client:
+            await client.connect(headers=True, no_responders=True)
+            strict = await JetStreamClient(client).open()  # It fails on a second ack.
             while not restored.is_set():
                 response = await strict.request(f"{stream}.a", b"x")
                 assert response.payload and "error" not in response.json(), (response.header, response.payload)
