@@ -116,12 +116,16 @@ impl<F: WalFiles> MultiRaft<F> {
         })
     }
 
-    /// Removes the oldest unreferenced segments, once every group's compacted index is persisted. Returns false if
-    /// there are none.
+    /// Removes the oldest unreferenced segments, once the records that replace them are durable: the moved entries and
+    /// every group's compacted index. Returns false if there are none.
     fn remove_unreferenced(&mut self, now_ns: u64) -> bool {
         let Some(unreferenced) = self.wal.last_unreferenced() else { return false };
         let behind = self.replicas.values().filter(|replica| replica.log.compacted() > replica.persisted_compacted);
-        let behind: Vec<GroupId> = behind.map(|replica| replica.group).collect();
+        let mut behind: Vec<GroupId> = behind.map(|replica| replica.group).collect();
+        if behind.is_empty() && !self.wal.is_durable() {
+            // Any hard state is fsynced despite the node's sync interval, and all earlier records with it.
+            behind.extend(self.replicas.keys().next());
+        }
         match behind.is_empty() {
             true => self.wal.remove_to(unreferenced),
             false => self.pending_writes.unreferenced = Some(unreferenced),

@@ -218,6 +218,11 @@ impl<F: WalFiles> Wal<F> {
         !self.pending.is_empty() || self.rotate_pending
     }
 
+    /// Returns whether all written records are durable. Only a sync interval leaves some that are not.
+    pub fn is_durable(&self) -> bool {
+        self.durable_end == self.end
+    }
+
     /// Returns the size of the buffered records.
     pub fn pending_bytes(&self) -> usize {
         self.pending.len()

@@ -56,3 +56,19 @@ fn entries_without_a_checkpoint_are_moved_once_they_have_been_read() {
         assert_eq!(entries, [[group as u8]]);
     }
 }
+
+#[test]
+fn moved_entries_are_durable_before_their_segment_is_removed() {
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].settings.sync_interval_ns = 120_000 * MS;
+    cluster.nodes[0].wal.set_sync_interval(120_000 * MS);
+    cluster.create(7);
+    cluster.run(10);
+    cluster.commit(7, b"moved");
+    cluster.nodes[0].flush_wal(cluster.now_ns);
+    while cluster.nodes[0].is_flushing() {
+        assert!(cluster.now_ns < 10_000 * MS, "the segment is not removed");
+        cluster.run(1);
+    }
+    assert!(cluster.nodes[0].wal.is_durable());
+}
