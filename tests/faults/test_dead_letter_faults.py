@@ -56,6 +56,19 @@ async def wait_for_more_letters(js: JetStreamClient) -> None:
     await eventually(has_grown, within_s=WAIT_S, what="more dead letters")
 
 
+async def wait_until_drained(js: JetStreamClient) -> None:
+    """The publisher outruns the consumer, so the size of the backlog depends on the machine. It must keep shrinking."""
+
+    async def count_jobs() -> int:
+        return (await call(js, "STREAM.INFO.JOBS"))["state"]["messages"]
+
+    async def has_shrunk() -> bool:
+        return await count_jobs() < backlog
+
+    while backlog := await count_jobs():
+        await eventually(has_shrunk, within_s=WAIT_S, what=f"fewer than {backlog} jobs")
+
+
 async def read_origin_seq(js: JetStreamClient, seq: int) -> int:
     headers = b64decode((await call(js, "STREAM.MSG.GET.DEAD", seq=seq))["message"]["hdrs"])
     return int(headers.partition(b"Natsfleet-Dead-Letter-Sequence:")[2].split()[0])
@@ -88,7 +101,7 @@ async def test_dead_letters_move_exactly_once_across_leader_kills(tmp_path: Path
                 retention="workqueue",
                 max_msg_size=1,
             )
-            await js.wait_for_messages("JOBS", 0, within_s=WAIT_S)
+            await wait_until_drained(js)
             consumers.cancel_scope.cancel()
         published = (await call(js, "STREAM.INFO.JOBS"))["state"]["last_seq"]
         stored = (await call(js, "STREAM.INFO.DEAD"))["state"]["last_seq"]
