@@ -399,8 +399,11 @@ async def test_request_has_certificate_of_websocket_client(
     websocket = f'websocket {{ listen: "127.0.0.1:-1", tls {{ {files}, verify: true, timeout: 10 }} }}'
     async with running_server(server_kind, config=callout_config() + websocket) as server:
         service = await start_service(server, login)
-        request = await service.start_login(await dial_websocket(server, tls=authority.client_context(device)))
+        client = await dial_websocket(server, tls=authority.client_context(device))
+        request = await service.start_login(client)
         await service.reply(request, b"")
+        # nats-server can hang if it is stopped during the login.
+        await client.expect_err(VIOLATION)
         chain = [device.cert_file.read_text(), authority.ca_file.read_text()]
         assert request.nats["client_tls"]["verified_chains"] == [chain]
 
