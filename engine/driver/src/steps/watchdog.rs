@@ -141,7 +141,10 @@ mod tests {
             watch_this_thread(SharedThread::StreamWorker);
             for group in 0..3 {
                 let step = Activity::Backup.enter_for(group);
-                let is_long = |running: &Running| running.tally.is_long();
+                // The previous step is still listed if it was reported while it ran.
+                let is_long = |Running { probe, step, tally }: &Running| {
+                    probe.step() == Some(*step) && probe.place().group == Some(group) && tally.is_long()
+                };
                 while !lock(&watchdog.running).iter().any(is_long) {
                     (0..100_000).for_each(|_| std::hint::spin_loop());
                 }
