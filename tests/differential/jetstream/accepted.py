@@ -62,12 +62,6 @@ REPORTING = (
         r"^STREAM\.PURGE \S+MSG_TERMINATED\S+/0: ",
     ),
     Accepted(
-        "ack_after_reset_and_restart",
-        "After a restart, nats-server does not confirm an ack for a delivery that a reset has cancelled.",
-        r'^ack reply/0: "<absent>" != "object"',
-        situations.restarted_after_reset,
-    ),
-    Accepted(
         "empty_batch",
         "nats-server calls an atomic batch that ends at sequence 0 too large.",
         r'^atomic-batch reply/0/error: "400/10199 .* != "400/10176 ',

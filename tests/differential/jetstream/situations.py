@@ -146,10 +146,6 @@ def reset_consumer(history: History) -> bool:
     return bool(history.did("CONSUMER.RESET"))
 
 
-def restarted_after_reset(history: History) -> bool:
-    return reset_consumer(history) and bool(history.did("restart"))
-
-
 def lost_jobs_after_reset(history: History) -> bool:
     """A cluster's work queue had a consumer reset, and nats-server has fewer messages after this step than before."""
     step = history.steps[-1]

@@ -224,9 +224,10 @@ impl Consumer {
         ack: &AckSubject<'_>,
         ctx: &mut ConsumerContext<'_, B>,
     ) -> Option<Vec<u64>> {
-        // Otherwise the ack could be from before a reset, or for a deleted consumer of the same name.
-        let is_own = self.position.generation == 0 && ack.seq > self.replay_to;
-        let is_acceptable = !self.is_ordered() && (self.config.ack_policy == AckPolicy::Explicit || is_own);
+        // An ack does not show whether it is from before a reset, or for a deleted consumer of the same name.
+        let was_reset = self.position.generation > 0;
+        let may_skip_others = self.config.ack_policy != AckPolicy::Explicit && ack.seq <= self.replay_to;
+        let is_acceptable = !(self.is_ordered() || was_reset || may_skip_others);
         if !is_acceptable || ctx.store.time_of(ack.seq).ok()? != Some(ack.time_ns) {
             return None;
         }

@@ -231,13 +231,15 @@ fn ack_of_an_unlogged_delivery_is_confirmed() {
 
 #[test]
 fn ack_from_before_a_reset_makes_no_leader_skip_messages() {
-    let mut leader = Harness::leading(json!({"ack_policy": "all"}));
-    leader.fill(2);
-    let sent = leader.fetch("2");
-    leader.command(json!({"reset": {"name": "c", "seq": 1}})).unwrap();
-    for mut each in [leader.restarted_follower().elected(), leader] {
-        assert!(!each.is_confirmed(&sent[1]));
-        assert_eq!(each.counted_payloads(), ["1x1", "2x1"]);
+    for policy in ["all", "explicit"] {
+        let mut leader = Harness::leading(json!({"ack_policy": policy}));
+        leader.fill(2);
+        let sent = leader.fetch("2");
+        leader.command(json!({"reset": {"name": "c", "seq": 1}})).unwrap();
+        for mut each in [leader.restarted_follower().elected(), leader] {
+            assert!(!each.is_confirmed(&sent[1]), "{policy}");
+            assert_eq!(each.counted_payloads(), ["1x1", "2x1"], "{policy}");
+        }
     }
 }
 
