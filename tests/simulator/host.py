@@ -111,14 +111,28 @@ def replace_tcp(network: Network) -> None:
 
 
 def track_sockets(scheduler: Scheduler) -> None:
-    """Note the sockets of each process, so that its end can disconnect them."""
-    initialize = socket.socket.__init__
+    """Note the sockets of each process, so that its end can disconnect them.
+
+    A bare descriptor counts too, because it can wait in the engine's command queue, which outlives a simulated process.
+    """
+    initialize, detach, receive = socket.socket.__init__, socket.socket.detach, socket.recv_fds
 
     def track(opened: socket.socket, *arguments: Any, **options: Any) -> None:
         initialize(opened, *arguments, **options)
         scheduler.current.sockets.append(weakref.ref(opened))
 
-    socket.socket.__init__ = track
+    def track_detached(opened: socket.socket) -> int:
+        if (fd := detach(opened)) >= 0:
+            scheduler.current.note_descriptor(fd)
+        return fd
+
+    def track_received(*arguments: Any) -> tuple[bytes, list[int], int, Any]:
+        received = receive(*arguments)
+        for fd in received[1]:
+            scheduler.current.note_descriptor(fd)
+        return received
+
+    socket.socket.__init__, socket.socket.detach, socket.recv_fds = track, track_detached, track_received
 
 
 def _forbid(name: str) -> Callable[..., NoReturn]:

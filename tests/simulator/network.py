@@ -86,7 +86,8 @@ class Network:
         dialed.connect(target.listeners[port].getsockname())
         if source is not None:
             far, (dialed, near) = dialed, socket.socketpair()
-            MACHINES.connect((source.machine, near.detach()), (target.machine, far.detach()))
+            with near, far:  # The network gets copies, because a detached socket would end with the process that dials.
+                MACHINES.connect((source.machine, os.dup(near.fileno())), (target.machine, os.dup(far.fileno())))
         return trio.SocketStream(trio.socket.from_stdlib_socket(dialed))
 
     # Faults

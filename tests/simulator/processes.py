@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import socket
 import time
 import weakref
@@ -45,6 +46,11 @@ class Process:
         self.held: list[trio.lowlevel.Task] = []
         self.tasks: dict[trio.lowlevel.Task, None] = {}
         self.sockets: list[weakref.ref[socket.socket]] = []
+        self._inodes: dict[int, int] = {}
+
+    def note_descriptor(self, fd: int) -> None:
+        """Note a socket that has no object. Its inode tells it from a later descriptor with the same number."""
+        self._inodes[fd] = os.fstat(fd).st_ino
 
     def pause(self) -> None:
         self.is_paused = True
@@ -61,9 +67,18 @@ class Process:
         self.is_paused = self.is_killed = True
         MACHINES.kill(self.number)
         for opened in filter(None, (reference() for reference in self.sockets)):
-            with suppress(OSError):  # It is closed or not connected.
-                if opened.type == socket.SOCK_STREAM and opened.getpeername() is not None:
-                    opened.shutdown(socket.SHUT_RDWR)
+            _disconnect(opened)
+        for fd, inode in self._inodes.items():
+            with suppress(OSError):  # It is closed.
+                if os.fstat(fd).st_ino == inode:
+                    with socket.socket(fileno=os.dup(fd)) as opened:
+                        _disconnect(opened)
+
+
+def _disconnect(opened: socket.socket) -> None:
+    with suppress(OSError):  # It is closed or not connected.
+        if opened.type == socket.SOCK_STREAM and opened.getpeername() is not None:
+            opened.shutdown(socket.SHUT_RDWR)
 
 
 class Scheduler(trio.abc.Instrument, trio.abc.Clock):
