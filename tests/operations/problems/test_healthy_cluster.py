@@ -123,8 +123,10 @@ async def watch(fleet, monitors, clients):
                 restart = tasks.create_task(restart_in_turn(fleet, monitors))
             if time.monotonic() > end_s and restart.done():
                 break
-        for task in running:
-            task.cancel()
+        while running:  # nats-py swallows a cancellation that arrives while it flushes.
+            for task in running:
+                task.cancel()
+            _, running = await asyncio.wait(running, timeout=0.1)
     await client.close()
     return seen, applications.done
 
