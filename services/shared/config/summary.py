@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from hashlib import sha256
 from typing import Literal
-from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
 from services.shared.config.load import demands_credentials
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
+from services.shared.config.urls import parse_route_url
 from services.shared.identity.passwords import is_bcrypt
 
 Action = Literal["none", "reload", "restart", "invalid"]
@@ -68,8 +68,8 @@ def _list_listeners(options: Options) -> dict[str, str]:
 
 
 def _list_route_logins(cluster: ClusterOptions) -> list[str]:
-    urls = map(urlsplit, cluster.routes)
-    return sorted({_fingerprint(unquote(f"{url.username or ''}:{url.password or ''}")) for url in urls})
+    logins = {cluster.choose_login(parse_route_url(text)) for text in cluster.routes}
+    return sorted(_fingerprint(f"{user}:{password}") for user, password in logins)
 
 
 def _list_accepted_route_logins(cluster: ClusterOptions) -> list[str]:

@@ -73,14 +73,15 @@ class RouteSettings(Struct, frozen=True, kw_only=True):
 
 
 class DialTarget(Struct, frozen=True, kw_only=True):
-    """A URL and credentials to dial. `configured` is the original URL string of an explicit route.
+    """A URL to dial. `configured` is the original URL string of an explicit route.
 
-    `ip` selects one address of the URL's host. Otherwise each gets its turn.
+    `ip` selects one address of the URL's host. Otherwise each gets its turn. An explicit route has no `credentials`,
+    because a reload can change them.
     """
 
     url: RouteUrl
     ip: str = ""
-    credentials: Credentials
+    credentials: Credentials | None = None
     configured: str = ""
     gossip_mode: int = GOSSIP_DEFAULT
 
@@ -145,7 +146,7 @@ class RouteDialer:
     async def _run_explicit(self, text: str, scope: trio.CancelScope) -> None:
         """Maintain an explicit route until a reload removes it."""
         url = parse_route_url(text)
-        target = DialTarget(url=url, credentials=Credentials(user=url.user, password=url.password), configured=text)
+        target = DialTarget(url=url, configured=text)
         with scope:
             async with trio.open_nursery() as pools:
                 await self._dial_forever(target, pools)
@@ -270,12 +271,19 @@ class RouteDialer:
             )
             nursery.cancel_scope.cancel()
 
+    def _choose_credentials(self, target: DialTarget) -> Credentials:
+        if target.credentials is not None:
+            return target.credentials
+        user, password = self._settings.options.choose_login(target.url)
+        return Credentials(user=user, password=password)
+
     async def _dial_raft(self, target: DialTarget, server_id: str) -> str:
         settings = self._settings
 
         async def connect(link: Link) -> str:
             await settings.tls.connect(link.stream, target.url.host)
-            outcome = await run_handshake(link.stream, OutboundRaftHandshake(self._mesh, server_id, target.credentials))
+            handshake = OutboundRaftHandshake(self._mesh, server_id, self._choose_credentials(target))
+            outcome = await run_handshake(link.stream, handshake)
             if not isinstance(outcome, RaftAgreed):
                 return TIMED_OUT if outcome is None else outcome.text
             await self._raft.wait_for_offer()
@@ -297,7 +305,7 @@ class RouteDialer:
     async def _connect(self, target: DialTarget, expected: tuple[str, RouteKey] | None, link: Link) -> HandshakeResult:
         await self._settings.tls.connect(link.stream, target.url.host)
         handshake = OutboundHandshake(
-            self._mesh, credentials=target.credentials, gossip_mode=target.gossip_mode, expected=expected
+            self._mesh, credentials=self._choose_credentials(target), gossip_mode=target.gossip_mode, expected=expected
         )
         thresholds_ns = self._settings.options.compression.rtt_thresholds_ns
         try:

@@ -11,6 +11,7 @@ from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
+    from services.shared.config.urls import RouteUrl
     from services.shared.identity.permissions import Permissions
 
 DEFAULT_RTT_THRESHOLDS_NS: Final = (10_000_000, 50_000_000, 100_000_000)
@@ -100,3 +101,11 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
     """`publish` restricts imports from other servers; `subscribe` restricts exports to them."""
 
     __repr__ = repr_without("password", "alternate_password", "routes")
+
+    def choose_login(self, url: RouteUrl) -> tuple[str, str]:
+        """Return the user and password for a configured route: those of its URL, or else this server's own."""
+        from services.shared.identity.passwords import is_bcrypt
+
+        if url.user or url.password or not self.password or is_bcrypt(self.password):
+            return url.user, url.password
+        return self.user, self.password

@@ -54,6 +54,12 @@ def _authorization(entry: Entry) -> Fields:
     return read_block(block, _AUTHORIZATION_RULES, entry.context)
 
 
+def _password(entry: Entry) -> str:
+    if not (password := string(entry)):
+        raise entry.error("the password of routes must not be empty")
+    return password
+
+
 def _alternate_password(entry: Entry) -> str:
     from services.shared.identity.passwords import is_bcrypt
 
@@ -125,7 +131,7 @@ _RULES: Final = table(
 )
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
-    ("password pass", "password", string),
+    ("password pass", "password", _password),
     ("alternate_password", "alternate_password", _alternate_password),
     ("timeout", "auth_timeout_ns", authorization_timeout),
     ("permissions", "permissions", _permissions),
