@@ -324,8 +324,9 @@ class _AuthAttempt:
     def check_single_user(self) -> _LocalResult:
         single = self.policy.single
         identity = claimed_identity(self.connect_options)
-        if self.context.is_console and single is not None and single.kind is UserKind.TOKEN:
-            identity = replace(identity, user="")  # That field of the form may hold the token.
+        is_repeated = identity.user == self.connect_options.auth_token
+        if (self.context.is_console or is_repeated) and single is not None and single.kind is UserKind.TOKEN:
+            identity = replace(identity, user="")  # That field may hold the token.
         if self.lacks_required_proxy(self.policy):
             return self.reject_unproxied(identity)
         if single is None or (single.kind is UserKind.SINGLE and single.name != self.connect_options.user):

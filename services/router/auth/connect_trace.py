@@ -20,8 +20,8 @@ _SECRET_HINT: Final = re.compile(r"pass|auth_token|sig|nkey|\\u", re.IGNORECASE)
 """Matches a possible secret field name in input that is not valid JSON."""
 
 
-def redact_connect(arguments: bytes) -> str:
-    """Return the CONNECT arguments with secrets redacted."""
+def redact_connect(arguments: bytes, *, hides_user: bool = False) -> str:
+    """Return the CONNECT arguments with secrets redacted. Set `hides_user` if that field may hold a token."""
     text = arguments.decode(errors="replace")
     try:
         parse_json(arguments)
@@ -32,7 +32,10 @@ def redact_connect(arguments: bytes) -> str:
     end = 0
     for field in _FIELD.finditer(text):
         name, colon, value = field.groups()
-        if colon is None or not (_is_secret(name) or (name == '"user"' and looks_like_jwt(value[1:]))):
+        if colon is None:
+            continue
+        is_token = name.lower() == '"user"' and (hides_user or looks_like_jwt(value[1:]))
+        if not is_token and not _is_secret(name):
             continue
         if value in ("{", "["):
             return "".join(parts) + text[end : field.start(3)] + REDACTED

@@ -218,6 +218,12 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
         """The value of `auth_required` in every INFO after the first."""
         return self.listeners[ListenerKind.CLIENT].auth_required
 
+    @property
+    def takes_tokens(self) -> bool:
+        """Whether a token can log in on some listener, so that a user name which is not configured may be one."""
+        singles = (policy.single for policy in self.listeners.values())
+        return self.callout is not None or any(each is not None and each.kind is UserKind.TOKEN for each in singles)
+
     def label(self, account: str) -> str:
         """Return an account's display name, falling back to its name if a reload removed it."""
         entry = self.accounts.get(account)

@@ -239,8 +239,9 @@ class Logins:
     def _reject(self, login: Login, rejected: Rejected) -> None:
         prefix, name = login.client.log_prefix, rejected.identity.user
         is_unknown = bool(name) and rejected.account is None and name not in login.directory().users
-        if is_unknown and (login.client.auth_context.is_console or looks_like_jwt(name)):
-            # People type tokens and passwords into the wrong field of a form.
+        may_be_secret = login.client.auth_context.is_console or login.directory().takes_tokens or looks_like_jwt(name)
+        if is_unknown and may_be_secret:
+            # People type secrets into the wrong field, and some clients send the token of a URL as the user.
             identity = replace(rejected.identity, user=REDACTED)
             text = rejected.log_text.replace(quote(name), quote(REDACTED))
             rejected = replace(rejected, identity=identity, log_text=text, debug_texts=())

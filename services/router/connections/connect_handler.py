@@ -231,7 +231,8 @@ class ConnectHandler:
         if arguments:
             if self._log.trace_enabled:
                 prefix = client.log_prefix if metadata is None else log_prefix_from_metadata(cid, metadata)
-                self._log.trace(f"{prefix} - <<- [CONNECT {redact_connect(arguments)}]")
+                text = redact_connect(arguments, hides_user=self.config.directory.takes_tokens)
+                self._log.trace(f"{prefix} - <<- [CONNECT {text}]")
             try:
                 connect_options = self._parse_connect(client, arguments)
             except MalformedConnectError as error:

@@ -229,6 +229,20 @@ async def test_secret_in_the_user_field_is_neither_logged_nor_listed(fleet):
     assert "k7Qx2LmP" not in await eventually(list_closed) + fleet["n1"].log_text()
 
 
+async def test_token_in_the_user_field_of_a_client_is_neither_logged_nor_listed(fleet):
+    fleet.start("n1", "authorization { token: k7Qx2LmP }\ndebug: true\ntrace: true", monitoring=True)
+    async with raw_client(fleet["n1"]) as refused, raw_client(fleet["n1"]) as admitted:
+        await refused.send_connect(user="k7Qx2LmP")
+        await refused.expect_err_and_close("Authorization Violation")
+        await admitted.connect(user="k7Qx2LmP", auth_token="k7Qx2LmP")
+
+        async def list_both():
+            text = (await get(fleet["n1"], "/connz?state=all&auth=1")).text
+            return "Authentication Failure" in text and text
+
+        assert "k7Qx2LmP" not in await eventually(list_both) + fleet["n1"].log_text()
+
+
 async def test_sessions_are_limited_per_user_and_per_account(fleet):
     users = ", ".join(f"{{user: u{number}, password: p}}" for number in range(6))
     accounts = f"accounts {{ A {{ users: [{users}] }}, B {{ users: [{{user: b, password: p}}] }} }}"
