@@ -52,6 +52,8 @@ COPY deploy/edge /etc/natsfleet/edge
 VOLUME /var/lib/natsfleet
 # With this, `natsfleet status`, `health`, `admin` and `store` find the container's node.
 ENV NATSFLEET_DATA_DIR=/var/lib/natsfleet
+# With this, the server asks for NATS_TOKEN, if that is set, under any entry point.
+ENV NATSFLEET_USE_TOKEN=1
 EXPOSE 4222 6222 7422 8222
 # Check the readiness records. They need no monitoring port, and an open port does not show that every role is ready.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=5s --retries=3 CMD ["natsfleet", "status", "--all", "--roles-only"]

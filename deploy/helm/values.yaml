@@ -5,6 +5,26 @@ container:
   image:
     repository: natsfleet
     tag: 1.2.0
+  env:
+    NATS_ROUTE_PASSWORD:
+      valueFrom:
+        secretKeyRef:
+          name: &secret {$tplYaml: '{{ .Values.natsfleet.secretName | default (printf "%s-secrets" .Values.statefulSet.name) }}'}
+          key: route-password
+    NATS_SCRAPE_TOKEN:
+      valueFrom:
+        secretKeyRef: {name: *secret, key: scrape-token}
+    # The image asks clients for this token, unless the configuration has other logins.
+    NATS_TOKEN:
+      $tplYaml: |
+        {{- if eq (toString .Values.natsfleet.requireToken) "false" }}
+        value: ""
+        {{- else }}
+        valueFrom:
+          secretKeyRef:
+            name: {{ .Values.natsfleet.secretName | default (printf "%s-secrets" .Values.statefulSet.name) }}
+            key: client-token
+        {{- end }}
   merge:
     securityContext: &restricted
       allowPrivilegeEscalation: false
@@ -47,14 +67,28 @@ reloader:
 natsBox: {enabled: false}
 
 config:
-  cluster: {enabled: true, replicas: 3}
+  cluster:
+    enabled: true
+    replicas: 3
+    merge:
+      # A pod also presents this login to the others. A login in `routeURLs` takes its place.
+      authorization:
+        user: {$tplYaml: '{{ .Values.config.cluster.routeURLs.user | default "route" | quote }}'}
+        password: {$tplYaml: '{{ .Values.config.cluster.routeURLs.password | default "<< $NATS_ROUTE_PASSWORD >>" | quote }}'}
   jetstream: {enabled: true}
   merge:
     fleet:
-      console: {login: true}
+      # The probes need no login, and Prometheus sends the token.
+      console: {require_login: true, scrape_token: << $NATS_SCRAPE_TOKEN >>}
 
 # The chart does not know these values. The templates in this file use them.
 natsfleet:
+  # A secret of your own, with the keys route-password, client-token and scrape-token. Without it, the first install
+  # generates RELEASE-secrets. Argo CD and `helm template` need your own, because they cannot see the generated one.
+  secretName: ""
+  # With false, clients need only the logins that you configure, or none. The empty text stands for true, but is refused
+  # for a running release whose clients need no token yet.
+  requireToken: ""
   # The hook and the backup job run their commands in a pod of the cluster with `kubectl exec`, so they need no NATS login.
   kubectlImage: registry.k8s.io/kubectl:v1.34.3
   backup:
@@ -74,7 +108,12 @@ natsfleet:
     $tplYaml: |
       {{- $own := .Values.natsfleet }}
       {{- $name := .Values.statefulSet.name | default (include "nats.fullname" .) }}
-      {{- $running := lookup "apps/v1" "StatefulSet" (include "nats.namespace" .) $name | dig "spec" "replicas" 0 | int }}
+      {{- $set := lookup "apps/v1" "StatefulSet" (include "nats.namespace" .) $name }}
+      {{- $running := $set | dig "spec" "replicas" 0 | int }}
+      {{- $has_token := $set | dig "spec" "template" dict | toJson | contains "client-token" }}
+      {{- if and $set (not $has_token) (eq (toString $own.requireToken) "") }}
+      {{- fail "the running pods ask for no generated token; set natsfleet.requireToken to true once all clients have it, and to false until then or if you configure other logins" }}
+      {{- end }}
       {{- $shrinks := gt $running (int .Values.config.cluster.replicas) }}
       {{- if and .Values.config.jetstream.enabled (not .Values.config.cluster.enabled) (gt $running 1) }}
       {{- fail "a cluster cannot become a single server; back its streams up, and restore them in a new release" }}
@@ -89,6 +128,9 @@ natsfleet:
       {{- $is_replaced := not (and (eq (len $first) 1) (contains "natsfleet.job" (toJson $first))) }}
       {{- if and $is_replaced (or $shrinks $own.backup.schedule $own.prometheusOperator.enabled $own.extraResources) }}
       {{- fail "your extraResources replace the objects for scaling, backups and scraping; move them to natsfleet.extraResources" }}
+      {{- end }}
+      {{- if and $is_replaced (not $own.secretName) }}
+      {{- fail "your extraResources replace the generated secret; move them to natsfleet.extraResources, or set natsfleet.secretName" }}
       {{- end }}
 
 extraResources:
@@ -142,6 +184,20 @@ extraResources:
       {{- end }}
 
       {{- $set := .Values.statefulSet.name }}
+      {{- $secret := .Values.natsfleet.secretName | default (printf "%s-secrets" $set) }}
+      {{- if not .Values.natsfleet.secretName }}
+      {{- $stored := lookup "v1" "Secret" (include "nats.namespace" .) $secret | dig "data" dict }}
+      - apiVersion: v1
+        kind: Secret
+        metadata: {{ include "natsfleet.metadata" (dict "root" . "name" $secret "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 4 }}
+        # A tool that renders without `lookup` gets an error, instead of new values that would split the cluster.
+        immutable: true
+        data:
+          {{- range list "route-password" "client-token" "scrape-token" }}
+          {{ . }}: {{ get $stored . | default (printf "t%s" (randAlphaNum 32) | b64enc) | quote }}
+          {{- end }}
+      {{- end }}
+
       {{- if and .Values.config.cluster.enabled .Values.config.jetstream.enabled }}
       {{- $replicas := int .Values.config.cluster.replicas }}
       {{- $keep := list }}
@@ -206,6 +262,7 @@ extraResources:
           podMetricsEndpoints:
             - port: monitor
               interval: 10s
+              authorization: {credentials: {name: {{ $secret }}, key: scrape-token}}
               scheme: {{ ternary "https" "http" $.Values.config.monitor.tls.enabled }}
               # The alerts expect this job name. Unlike its address, a pod's name survives a restart.
               relabelings:

@@ -8,6 +8,8 @@ rule_files: [alerts.yml]
 scrape_configs:
   # The alerts expect this job name.
   - job_name: natsfleet
+    # Mount the key scrape-token of the release's secret beside this file.
+    authorization: {credentials_file: secrets/scrape-token}
     kubernetes_sd_configs:
       - role: pod
         namespaces: {names: [nats]}

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from services.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE
 from services.cli.flags import CheckConfig, Run, parse_command_line
 from services.cli.server import find_drop_ins, read_file
 from services.jetstream_node.storage.directory import DIRECTORY, check_foreign_streams, temporary_store_dir
@@ -31,7 +32,6 @@ _DEFAULT_CONFIGS: Final = ("/etc/nats/nats-server.conf", "/nats-server.conf")
 """The paths in the official image's `alpine` and `scratch` variants."""
 RUN_AS_VARIABLE: Final = "NATSFLEET_RUN_AS"
 """Names the user that a container which starts as root continues as."""
-TOKEN_VARIABLE: Final = "NATS_TOKEN"
 
 
 def take_over(options: Options, store: str, user: pwd.struct_passwd, *, warn: Callable[[str], None]) -> None:
@@ -120,7 +120,7 @@ def start_container(arguments: list[str]) -> int:
     if isinstance(command, Run | CheckConfig):
         flags = command.flags
         named = flags.config_file and os.path.abspath(flags.config_file)
-        chosen = choose_config(named, has_token=TOKEN_VARIABLE in os.environ, is_replaced=differs_from_original)
+        chosen = choose_config(named, has_token=bool(os.environ.get(TOKEN_VARIABLE)), is_replaced=differs_from_original)
         if chosen != named:
             arguments, flags = [*arguments, "--config", chosen], replace(flags, config_file=chosen)
         try:
@@ -128,6 +128,7 @@ def start_container(arguments: list[str]) -> int:
         except _StartError as error:
             _log("FTL", str(error))
             return 1
+    os.environ[USE_TOKEN_VARIABLE] = "1"
     os.execvp(SERVER_PROGRAM, [SERVER_PROGRAM, *arguments])
 
 
@@ -139,6 +140,24 @@ def _load(flags: FlagOverrides) -> Options | None:
         return None  # the server reports it
 
 
+def _check_access(options: Options, *, token: str) -> None:
+    """Warn of an open server. Raise _StartError if a route could get around the token."""
+    if authenticates_clients(options):
+        configured = options.fleet.client_token or options.authorization.token
+        if token and not (configured and configured in token):  # the variable may have quotes around it
+            _log("WRN", f"{TOKEN_VARIABLE} admits no client, because the server has been given other logins")
+        return
+    if not token:
+        _log("WRN", "The server has no authentication: anyone who reaches its client port can connect")
+        return
+    for name, block in (("route", options.cluster), ("gateway", options.gateway)):
+        if block is not None and block.port and not block.user and block.tls is None:
+            raise _StartError(
+                f"{TOKEN_VARIABLE} is set, but any server could read all messages through the {name} port; "
+                "give that port a user and a password"
+            )
+
+
 def _prepare(options: Options | None) -> None:
     store = ""
     if options is not None and options.jetstream is not None:
@@ -148,9 +167,8 @@ def _prepare(options: Options | None) -> None:
             check_foreign_streams(store := os.path.join(parent, DIRECTORY), is_configured=True, report=lambda _: None)
         except ValueError as error:
             raise _StartError(f"Can't start JetStream: {error}") from None
-    if options is not None and not authenticates_clients(options):
-        unused = f", although {TOKEN_VARIABLE} is set" if os.environ.get(TOKEN_VARIABLE) else ""
-        _log("WRN", f"The server has no authentication{unused}: anyone who reaches its client port can connect")
+    if options is not None:
+        _check_access(options, token=os.environ.get(TOKEN_VARIABLE, ""))
     if os.geteuid() == 0 and (name := os.environ.get(RUN_AS_VARIABLE)):
         try:
             user = pwd.getpwnam(name)

@@ -27,7 +27,7 @@ TOOLS = {
 USAGE = """\
 Usage: natsfleet COMMAND [FLAGS]
 
-  up [FLAGS]        run a node with JetStream: clients on 4222, monitoring on 8222, data in ./data
+  up [FLAGS]        run a node with JetStream on 127.0.0.1: clients on 4222, monitoring on 8222, data in ./data
   server [FLAGS]    run a node exactly as nats-server would with these flags
   router [FLAGS]    run only the router of a node, e.g. in its own container
   jetstream_node [FLAGS]
@@ -104,6 +104,9 @@ def main(arguments: list[str] | None = None) -> int:
         case tool if tool in TOOLS:
             from importlib import import_module
 
+            from services.cli.redaction import hide_arguments, redact_tool_arguments
+
+            hide_arguments(redact_tool_arguments)
             return int(import_module(TOOLS[tool]).main(flags))
         case "version" if flags == ["--json"]:
             _print_versions()
@@ -155,18 +158,23 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
 
     from msgspec.structs import replace
 
+    from services.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE, require_token
     from services.cli.server import Invocation, run_server
 
     invocation = Invocation(program=program, argv=sys.argv, environ=os.environ, only_role=role, preforked=preforked)
     if with_defaults:
         from services.cli.usage import UP_SYNOPSIS
-        from services.supervisor.node.plan import options_for_up
+        from services.supervisor.node.plan import UP_DEFAULTS, options_for_up
 
-        invocation = replace(invocation, adjust=options_for_up, synopsis=UP_SYNOPSIS)
+        invocation = replace(invocation, defaults=UP_DEFAULTS, adjust=options_for_up, synopsis=UP_SYNOPSIS)
     elif role:
         from services.supervisor.node.plan import options_for_role
 
         invocation = replace(invocation, adjust=lambda options: options_for_role(options, role=role))
+    token = os.environ.get(TOKEN_VARIABLE, "")
+    if token and (with_defaults or os.environ.get(USE_TOKEN_VARIABLE) == "1"):
+        adjust = invocation.adjust
+        invocation = replace(invocation, adjust=lambda options: require_token(adjust(options), token))
     return run_server(flags, invocation)
 
 

@@ -28,7 +28,7 @@ from services.cli.flags import (
 from services.cli.usage import SERVER_SYNOPSIS
 from services.shared.config.errors import ConfigError, explain_missing_variable
 from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import ConfigFiles, LoadedConfig, load_options, reload_options
+from services.shared.config.load import DEFAULTS, ConfigFiles, LoadedConfig, load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.process.spawn import ForkedRole
 from services.shared.telemetry.release import SERVER_PROGRAM
@@ -44,13 +44,15 @@ class Invocation(Struct, frozen=True, kw_only=True):
 
     `program` is the executable name used in file names; `argv` is the full argument list.
 
-    `adjust` modifies the loaded options at startup and on every reload. `only_role` restricts the node to one role.
+    `defaults` are the options that neither a flag nor the file sets. `adjust` modifies the loaded options at startup
+    and on every reload. `only_role` restricts the node to one role.
     `preforked` holds roles that are already forked and waiting for their plans. `synopsis` starts the help.
     """
 
     program: str
     argv: Sequence[str]
     environ: Mapping[str, str]
+    defaults: Options = DEFAULTS
     adjust: Callable[[Options], Options] = lambda options: options
     synopsis: str = SERVER_SYNOPSIS
     only_role: str = ""
@@ -192,6 +194,7 @@ def _load(flags: FlagOverrides, invocation: Invocation) -> LoadedConfig:
         read_stored_jwts=read_stored_accounts,
         check=invocation.check_options,
         drop_ins=partial(find_drop_ins, invocation.environ),
+        defaults=invocation.defaults,
     )
 
 
@@ -254,6 +257,7 @@ def make_config_reloader(
                 check=invocation.check_options,
                 allowed_fallbacks=fallbacks,
                 drop_ins=list_drop_ins,
+                defaults=invocation.defaults,
             )
             options = invocation.adjust(loaded.options)
             validate_options(options)
@@ -274,15 +278,11 @@ def make_config_reloader(
 
 
 def _run_node(options: Options, files: ConfigFiles, reload_config: ReloadFunction, invocation: Invocation) -> NoReturn:
-    from services.cli.redaction import redact_arguments
-    from services.shared.linux.process import read_arguments, set_arguments
+    from services.cli.redaction import hide_arguments, redact_arguments
     from services.shared.process.spawn import exit_immediately
     from services.supervisor.app import LaunchConfig, run_node
 
-    visible = read_arguments()
-    redacted = redact_arguments(visible)
-    if redacted != visible:
-        set_arguments(redacted)
+    hide_arguments(redact_arguments)
     launch = LaunchConfig(
         options=options,
         files=files,

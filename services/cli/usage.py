@@ -7,8 +7,9 @@ from typing import Final
 SERVER_SYNOPSIS: Final = "Usage: nats-server [flags]"
 UP_SYNOPSIS: Final = """Usage: natsfleet up [flags]
 
-Runs a node like `natsfleet server`, with other defaults: monitoring and the console's login on port 8222, data in
-./data, and JetStream unless the configuration has a cluster, gateway or leafnodes block."""
+Runs a node like `natsfleet server`, with other defaults: the address 127.0.0.1, monitoring and the console's login on
+127.0.0.1:8222, data in ./data, and JetStream unless the configuration has a cluster, gateway or leafnodes block.
+If NATS_TOKEN is set and the configuration has no logins, clients need that token."""
 
 USAGE: Final = f"""
 {SERVER_SYNOPSIS}

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 _CONSOLE_ENDPOINTS: Final = ("page", "link", "login", "logout", "request")
 _LOGIN_REQUIRED: Final = (
-    "this monitoring port needs a login; list the address in fleet { console { scrapers } }, where loopback does not "
-    "count, or on the node's own host run `natsfleet health --page PATH`"
+    "this monitoring port needs a login; send fleet { console { scrape_token } } as a bearer token, list the address "
+    "in `scrapers`, where loopback does not count, or on the node's own host run `natsfleet health --page PATH`"
 )
 
 

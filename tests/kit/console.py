@@ -13,7 +13,7 @@ from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
 from tests.kit.servers import Server
 
-LOGIN = "fleet { console { login: true } }\n"
+LOGIN = "fleet { console { login: true }, trust_local_programs: true }\n"
 _used_links: dict[object, set[str]] = {}
 
 

@@ -79,7 +79,7 @@ def test_legacy_compose_token_and_volumes_still_work(project):
     for name in NODES:
         before["services"][name] |= {
             "command": ["-c", "/etc/natsfleet/cluster.conf"],
-            "environment": {"NODE_NAME": name, "NATS_TOKEN": "secret"},
+            "environment": {"NODE_NAME": name, "NATS_TOKEN": "secret", "NATS_ROUTE_PASSWORD": "routes"},
         }
     project.up(before)
     nats(*ADD_ORDERS, server=url)

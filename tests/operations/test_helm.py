@@ -19,6 +19,7 @@ from tests.operations.host import MONITORS, get_page, nats, run, until_healthy
 
 VALUES = REPOSITORY / "deploy/helm/values.yaml"
 PODS = [f"nats-{number}" for number in range(3)]
+SECRETS = {"NATS_TOKEN": "clients", "NATS_ROUTE_PASSWORD": "routes", "NATS_SCRAPE_TOKEN": "scrapers"}
 
 
 class Pod(NamedTuple):
@@ -52,7 +53,9 @@ def imitate():
     return Pod(
         config=f"""{{
             "server_name": $SERVER_NAME, "port": 4222, "http_port": 8222, "pid_file": "/var/run/nats/nats.pid",
-            "cluster": {{"name": "nats", "no_advertise": true, "port": 6222, "routes": {routes}}},
+            "cluster": {{"name": "nats", "no_advertise": true, "port": 6222, "routes": {routes},
+                "authorization": {{"user": "route", "password": $NATS_ROUTE_PASSWORD}}}},
+            "fleet": {{"console": {{"require_login": true, "scrape_token": $NATS_SCRAPE_TOKEN}}}},
             "jetstream": {{"store_dir": "/data", "max_file_store": 1Gi, "max_memory_store": 0}}
         }}""",
         args=["--config", "/etc/nats-config/nats.conf"],
@@ -63,8 +66,12 @@ def imitate():
     )
 
 
+def load_pod():
+    return render(chart) if (chart := os.environ.get("NATS_HELM_CHART")) else imitate()
+
+
 def test_chart_starts_probes_and_stops_a_cluster(project):
-    pod = render(chart) if (chart := os.environ.get("NATS_HELM_CHART")) else imitate()
+    pod = load_pod()
     services = {}
     for number, name in enumerate(PODS):
         for volume in pod.mounts:
@@ -78,13 +85,15 @@ def test_chart_starts_probes_and_stops_a_cluster(project):
             "networks": {"default": {"aliases": [f"{name}.nats-headless"]}},
             "user": f"{pod.security['runAsUser']}:{pod.security['fsGroup']}",
             "command": pod.args,
-            "environment": {"SERVER_NAME": name},
+            "environment": {"SERVER_NAME": name} | SECRETS,
             "volumes": [f"./{name}/{volume}:{target}" for volume, target in pod.mounts.items()],
             "ports": [f"127.0.0.1:{4222 + number}:4222", f"127.0.0.1:{MONITORS[number]}:8222"],
         }
     project.up(config_of(project.folder, **services))
     until_healthy()
-    nats("kv", "add", "settings", "--replicas=3")
+    assert "Authorization Violation" in nats("kv", "ls", fails=True)
+    assert get_page(8222, "/metrics").status == 401
+    nats("kv", "add", "settings", "--replicas=3", f"--token={SECRETS['NATS_TOKEN']}")
     eventually_blocking(lambda: all(get_page(port, probe).status == 200 for port in MONITORS for probe in pod.probes))
     assert project.containers["n3"].execute(*pod.pre_stop).returncode == 0
     assert project.containers["n3"].wait() == 0

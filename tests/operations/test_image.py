@@ -191,10 +191,29 @@ def test_token_protects_a_container_without_a_command(project, token):
     assert container.execute("nc", "-z", "127.0.0.1", "6222").returncode, "the route login is no secret"
 
 
-def test_empty_or_unused_token_gets_a_warning(project):
-    assert "the variable NATS_TOKEN is empty" in start(project, "natsfleet", {"environment": {"NATS_TOKEN": ""}}).logs()
-    container = start(project, "natsfleet", {"environment": {"NATS_TOKEN": "secret"}, "command": "-js"})
-    assert "no authentication, although NATS_TOKEN is set" in container.logs()
+@pytest.mark.parametrize(
+    "service",
+    [
+        {"command": "-js -m 8222"},
+        {"command": "-c /nats.conf", "volumes": ["./file:/nats.conf"]},
+        {"entrypoint": ["/nats-server"], "command": "-m 8222"},
+    ],
+    ids=["flags", "file without logins", "the scratch entry point"],
+)
+def test_token_protects_a_container_with_a_command(project, service):
+    start(project, "natsfleet", service | {"environment": {"NATS_TOKEN": "secret"}}, file="http_port: 8222")
+    assert "Authorization Violation" in nats("publish", "a", "b", fails=True)
+    nats("publish", "a", "b", "--token=secret")
+    assert (get_page(8222, "/healthz").status, get_page(8222, "/connz").status) == (200, 401)
+
+
+def test_token_that_cannot_protect_the_server_is_reported(project):
+    assert "no authentication" in start(project, "natsfleet", {"environment": {"NATS_TOKEN": ""}}).logs()
+    service = {"environment": {"NATS_TOKEN": "secret"}}
+    container = start(project, "natsfleet", service | {"command": "--user app --pass word"})
+    assert "NATS_TOKEN admits no client" in container.logs()
+    container = start(project, "natsfleet", service | {"command": "--cluster nats://0.0.0.0:6222"}, waits=False)
+    assert container.wait() == 1 and "NATS_TOKEN is set, but any server" in container.logs()
 
 
 def test_file_over_the_service_configuration_applies_without_a_token(project):

@@ -25,15 +25,16 @@ if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 _ZERO_IS_A_VALUE: Final = frozenset({"max_connections"})
+DEFAULTS: Final = Options()
 CheckOptions = Callable[[Options], None]
 """Raises ConfigError if a node would not start with the options."""
 
 
-def with_defaults(options: Options) -> Options:
+def with_defaults(options: Options, defaults: Options = DEFAULTS) -> Options:
     """Return the options with the default of each top-level number or text that is zero or empty."""
     changed: dict[str, object] = {
         name: default
-        for name, default in asdict(Options()).items()
+        for name, default in asdict(defaults).items()
         if default and type(default) in (int, str) and not getattr(options, name) and name not in _ZERO_IS_A_VALUE
     }
     if options.tls is not None:
@@ -102,6 +103,7 @@ def load_options(
     check: CheckOptions = _validate,
     allowed_fallbacks: frozenset[str] | None = None,
     drop_ins: Callable[[str], list[str]] = no_drop_ins,
+    defaults: Options = DEFAULTS,
 ) -> LoadedConfig:
     """Load the startup options. Flags override the file, which overrides the defaults.
 
@@ -110,7 +112,7 @@ def load_options(
     InvalidOptionsError (with at least one error) or ValidationError (TLS flags).
     """
     if not flags.config_file:
-        return LoadedConfig(options=_with_flags(Options(), flags, read_file))
+        return LoadedConfig(options=_with_flags(defaults, flags, read_file, defaults=defaults))
     # Imported lazily to speed up startup without a config file.
     from services.shared.config.fallbacks import CLIENT_TOKEN, ISSUERS, ParsedFile
 
@@ -123,7 +125,9 @@ def load_options(
     read_config, read_referenced = _recording(read_file, files.contents), _recording(read_file, files.referenced)
     load = partial(
         ParsedFile(flags.config_file, environ=environ, read_file=read_config, find_drop_ins=find_drop_ins).load,
-        lambda reading: _build(reading, flags=flags, read_file=read_referenced, read_stored_jwts=read_stored_jwts),
+        lambda reading: _build(
+            reading, defaults=defaults, flags=flags, read_file=read_referenced, read_stored_jwts=read_stored_jwts
+        ),
         check=lambda loaded: check(loaded.options),
     )
     loaded: LoadedConfig = load(allowed=allowed_fallbacks)
@@ -157,6 +161,7 @@ def reload_options(
     check: CheckOptions = _validate,
     allowed_fallbacks: frozenset[str] = frozenset(),
     drop_ins: Callable[[str], list[str]] = no_drop_ins,
+    defaults: Options = DEFAULTS,
 ) -> LoadedConfig:
     """Reread the config file and apply the flags that survive a reload.
 
@@ -173,15 +178,18 @@ def reload_options(
         check=check,
         allowed_fallbacks=allowed_fallbacks,
         drop_ins=drop_ins,
+        defaults=defaults,
     )
 
 
 def _build(
-    reading: Reading, *, flags: FlagOverrides, read_file: ReadFile, read_stored_jwts: ReadStoredJwts
+    reading: Reading, *, defaults: Options, flags: FlagOverrides, read_file: ReadFile, read_stored_jwts: ReadStoredJwts
 ) -> LoadedConfig:
     from services.shared.config.schema.top_level import build_options
 
-    base = Options(config_file=flags.config_file, config_digest=reading.digest, file_warnings=reading.warnings)
+    base = replace(
+        defaults, config_file=flags.config_file, config_digest=reading.digest, file_warnings=reading.warnings
+    )
     options, diagnostics = build_options(
         reading.config, file=flags.config_file, read_file=read_file, base=base, read_stored_jwts=read_stored_jwts
     )
@@ -192,13 +200,13 @@ def _build(
         warning = f"{flags.config_file}: fleet client_token replaces the token of the --auth flag"
         options = replace(options, file_warnings=(*options.file_warnings, warning))
     return LoadedConfig(
-        options=_with_flags(options, flags, read_file),
+        options=_with_flags(options, flags, read_file, defaults=defaults),
         warnings=() if found is None else found.warnings,
         fallbacks=reading.fallbacks,
     )
 
 
-def _with_flags(options: Options, flags: FlagOverrides, read_file: ReadFile) -> Options:
+def _with_flags(options: Options, flags: FlagOverrides, read_file: ReadFile, *, defaults: Options) -> Options:
     options = apply_flags(options, flags)
     if options.tls_from_flags and options.tls is not None:
         options = replace(options, tls=_check_flag_files(options.tls, read_file))
@@ -206,7 +214,7 @@ def _with_flags(options: Options, flags: FlagOverrides, read_file: ReadFile) -> 
         from services.shared.config.site_account import bind_site_account
 
         options = bind_site_account(options)
-    return with_defaults(options)
+    return with_defaults(options, defaults)
 
 
 def _check_flag_files(tls: TlsOptions, read_file: ReadFile) -> TlsOptions:

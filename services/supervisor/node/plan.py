@@ -28,6 +28,8 @@ from services.supervisor.node.roles import JETSTREAM, OTLP, RESOLVER, ROLES, Rol
 
 UP_HTTP_PORT: Final = 8222
 UP_DATA_DIR: Final = "data"
+UP_DEFAULTS: Final = Options(host="127.0.0.1", http_host="127.0.0.1")
+"""`natsfleet up` needs no credentials, so each of its ports stays on loopback until it is given another address."""
 
 
 class PlanError(Exception):

@@ -13,8 +13,8 @@ from tests.kit.monitoring import get
 from tests.kit.tools import find_tool
 
 NATSFLEET = Path(sys.executable).with_name("natsfleet")
-REQUIRED = "fleet { console { require_login: true } }\n"
-DISTRUSTFUL = REQUIRED + "fleet { trust_local_programs: false }\n"
+DISTRUSTFUL = "fleet { console { require_login: true } }\n"
+TRUSTFUL = DISTRUSTFUL + "fleet { trust_local_programs: true }\n"
 
 
 def fetch_status(server, *flags, **options):
@@ -30,7 +30,7 @@ def run_tool(*arguments, **variables):
 
 @pytest.mark.parametrize("is_abstract", [False, True])
 def test_process_that_has_accepted_a_unix_socket_is_not_local(fleet, is_abstract):
-    fleet.start("n1", REQUIRED, monitoring=True)
+    fleet.start("n1", TRUSTFUL, monitoring=True)
     address = "\0" * is_abstract + str(fleet.folder / "s")
     with socket.create_server(address, family=socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as visitor:
         visitor.connect(address)
@@ -54,6 +54,14 @@ def test_tools_need_no_trust_in_local_programs(fleet):
     page = run_tool("health", "--json", "--page", "/connz?user=Ä b", NATSFLEET_LOCAL_NODE=str(key["pid"]))
     assert json.loads(json.loads(page.stdout)["page"])["connections"] == []
     assert "401" not in run_tool("status", fleet.folder / "n1").stdout.partition("problems")[2]
+
+
+def test_scrape_token_reads_the_endpoints_and_is_never_logged(fleet):
+    config = DISTRUSTFUL + "fleet { console { scrape_token: k7Qx2LmP } }"
+    fleet.start("n1", config, monitoring=True)
+    for token, status in (("", 401), ("k7Qx2Lm", 401), ("k7Qx2LmP", 200)):
+        assert fetch_status(fleet["n1"], "--header", f"Authorization: Bearer {token}") == status
+    assert "k7Qx2LmP" not in fleet["n1"].log_text()
 
 
 def test_page_of_a_node_without_a_monitoring_port_is_an_error(fleet):

@@ -91,6 +91,8 @@ def test_prometheus_finds_the_monitoring_port_of_each_pod(api, tmp_path):
     config["scrape_configs"][0]["kubernetes_sd_configs"][0]["kubeconfig_file"] = api.environment["KUBECONFIG"]
     (tmp_path / "prometheus.yml").write_text(json.dumps(config))
     shutil.copy(REPOSITORY / "deploy/prometheus/alerts.yml", tmp_path)
+    (tmp_path / "secrets").mkdir()
+    (tmp_path / "secrets/scrape-token").write_text("secret")
     process = api.run("prometheus", "--config.file=prometheus.yml --web.listen-address=127.0.0.1:9090")
 
     def list_targets():
@@ -140,6 +142,31 @@ def test_cluster_cannot_be_turned_off_under_its_streams(api):
     assert "lower config.cluster.replicas instead" in run(*upgrade, fails=True, **api.environment)
 
 
+def test_secrets_are_generated_once_and_a_running_release_must_decide_about_the_token(api):
+    def helm(action, *flags, fails=False):
+        return run(*build_helm_command(action, "--no-hooks", *flags), fails=fails, **api.environment)
+
+    def read_secrets():
+        return json.loads(api.kubectl("get", "secret/nats-secrets", "--output=json"))["data"]
+
+    helm("install", "--set=natsfleet.requireToken=false")
+    generated = read_secrets()
+    assert len(set(generated.values())) == 3
+    assert "set natsfleet.requireToken" in helm("upgrade", fails=True)
+    helm("upgrade", "--set=natsfleet.requireToken=true")
+    helm("upgrade")
+    assert "client-token" in api.kubectl("get", "statefulset/nats", "--output=json")
+    assert read_secrets() == generated != render()["Secret", "nats-secrets"]["data"]
+
+
+def test_own_route_login_and_own_secret_replace_the_generated_ones():
+    login = "--set=config.cluster.routeURLs.user=own,config.cluster.routeURLs.password=word"
+    objects = render(login, "--set=natsfleet.secretName=own", *OPERATOR)
+    config = objects["ConfigMap", "nats-config"]["data"]["nats.conf"]
+    assert '"password": "word"' in config and '"user": "own"' in config and "//own:word@" in config
+    assert "nats-secrets" not in json.dumps(list(objects.values()))
+
+
 def test_jobs_follow_the_global_registry_and_fit_a_long_name():
     objects = render(*BACKUP, "--set=global.image.registry=example.com", f"--set=fullnameOverride={'n' * 52}")
     [(name, job)] = [(name, each) for (kind, name), each in objects.items() if kind == "CronJob"]
@@ -149,10 +176,12 @@ def test_jobs_follow_the_global_registry_and_fit_a_long_name():
 def test_values_that_replace_the_hook_work_until_they_lower_the_replicas(api):
     own = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"}}
     flag = f"--set-json=extraResources=[{json.dumps(own)}]"
-    run(*build_helm_command("install", flag), **api.environment)
-    run(*build_helm_command("upgrade", flag, "--set=config.cluster.replicas=5"), **api.environment)
+    assert "replace the generated secret" in run(*build_helm_command("template", flag), fails=True)
+    flags = flag, "--set=natsfleet.secretName=own"
+    run(*build_helm_command("install", *flags), **api.environment)
+    run(*build_helm_command("upgrade", *flags, "--set=config.cluster.replicas=5"), **api.environment)
     assert "move them to natsfleet.extraResources" in run(
-        *build_helm_command("upgrade", flag), fails=True, **api.environment
+        *build_helm_command("upgrade", *flags), fails=True, **api.environment
     )
     assert count_replicas(api) == 5
 

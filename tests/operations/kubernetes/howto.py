@@ -32,7 +32,7 @@ def test_cluster_with_tls_is_scraped_backed_up_and_restored(release, tmp_path):
     flags = (*TLS, *BACKUP, *OPERATOR)
     release.upgrade(3, *flags)
 
-    client = {"server": f"tls://{lab.test_ip}:{expose(release, (lab.ip('nats-0'), 4222))}"}
+    client = {"server": f"tls://{release.token}@{lab.test_ip}:{expose(release, (lab.ip('nats-0'), 4222))}"}
     trust = f"--tlsca={lab.authority.ca_file}"
     nats("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults", trust, **client)
     nats("request", "orders", "first", trust, **client)

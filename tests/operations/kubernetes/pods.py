@@ -4,6 +4,7 @@ Each pod is a `Container` on a host of a lab. A hosts file stands in for the hea
 and entering a pod's namespaces for `kubectl exec`.
 """
 
+import base64
 import os
 import re
 import shutil
@@ -58,6 +59,9 @@ class Release(ExitStack):
                 if (result := self.run_job(hook["spec"], via=via)).returncode:
                     raise UpgradeError(result.stderr)
         self.objects = objects
+        if generated := objects.get(("Secret", "nats-secrets")):
+            values = {key: base64.b64decode(text).decode() for key, text in generated["data"].items()}
+            self.secrets.setdefault("nats-secrets", values)  # Helm looks the earlier values up.
         self._write_files("config", objects["ConfigMap", "nats-config"]["data"])
         for pod in self.pods.values():
             pod.signal(signal.SIGHUP)
@@ -119,6 +123,8 @@ class Release(ExitStack):
         for entry in server["env"]:
             if "value" in entry:
                 values[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda found: values[found[1]], entry["value"])
+            elif reference := entry["valueFrom"].get("secretKeyRef"):
+                values[entry["name"]] = self.secrets[reference["name"]][reference["key"]]
             else:
                 assert entry["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.name"}}
                 values[entry["name"]] = name
@@ -148,8 +154,13 @@ class Release(ExitStack):
             (root / "etc/hosts.new").write_text(f"127.0.0.1 localhost\n{records}")
             (root / "etc/hosts.new").replace(root / "etc/hosts")
 
+    @property
+    def token(self):
+        return self.secrets["nats-secrets"]["client-token"]
+
     def get(self, name, path):
-        return probe(f"http://{self.lab.ip(name)}:8222{path}")
+        """Read a page as Prometheus does."""
+        return probe(f"http://{self.lab.ip(name)}:8222{path}", token=self.secrets["nats-secrets"]["scrape-token"])
 
     def until_started(self, name):
         """Wait until a pod passes its three probes."""
@@ -158,7 +169,7 @@ class Release(ExitStack):
             for kind in ("startup", "readiness", "liveness")
         ]
         eventually_blocking(
-            lambda: all(self.get(name, path).status == 200 for path in paths),
+            lambda: all(probe(f"http://{self.lab.ip(name)}:8222{path}").status == 200 for path in paths),
             within_s=120,
             what=f"the probes of {name}",
         )

@@ -31,7 +31,7 @@ HEALTHY_S = 5
 
 
 async def connect(release, name="nats-0"):
-    return await nats.connect(f"nats://{release.lab.ip(name)}:4222", allow_reconnect=False)
+    return await nats.connect(f"nats://{release.lab.ip(name)}:4222", token=release.token, allow_reconnect=False)
 
 
 def with_jetstream(release, use):

@@ -1,6 +1,6 @@
 """Tests for redacting secrets from command-line arguments."""
 
-from services.cli.redaction import redact_arguments
+from services.cli.redaction import redact_arguments, redact_tool_arguments
 
 
 def test_secret_flags_are_redacted() -> None:
@@ -28,3 +28,19 @@ def test_url_credentials_are_redacted() -> None:
 
 def test_secret_flag_without_value_is_unchanged() -> None:
     assert redact_arguments(["--pass"]) == ["--pass"]
+
+
+def test_secrets_of_tools_are_redacted() -> None:
+    argv = [
+        "--token",
+        "t",
+        "--from-password=p",
+        "--to=nats://t@h:1,tls://u:p@h:2",
+        "--passphrase-file",
+        "f",
+        "s3://b/x",
+    ]
+    assert redact_tool_arguments(argv) == [
+        *("--token", "*", "--from-password=*", "--to=nats://*@h:1,tls://*@h:2"),
+        *("--passphrase-file", "f", "s3://b/x"),
+    ]

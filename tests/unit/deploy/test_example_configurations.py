@@ -13,6 +13,7 @@ import pytest
 
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
+from services.shared.identity.nkeys import KeyKind, generate, public_key
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.servers import find_nats_server, server_environment
 
@@ -37,6 +38,9 @@ def check(program: list[str], config: Path, authority: CertificateAuthority) -> 
         "PAGE_PASSWORD": "p",
         "BACKEND_PASSWORD": "q",
         "NATS_TOKEN": "t",
+        "NATS_ROUTE_PASSWORD": "r",
+        "SHOP_PASSWORD": "s",
+        "SENSOR_NKEY": public_key(generate(KeyKind.USER, entropy=os.urandom(32))),
         "NODE_NAME": "n1",
     }
     return subprocess.run(

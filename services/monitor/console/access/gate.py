@@ -44,7 +44,7 @@ def _token(request: Request) -> str:
 class Gate:
     def __init__(self, plan: RolePlan, visitors: Visitors, sessions: Sessions, link: LocalLink, log: Logger) -> None:
         self.requires_login = plan.options.fleet.console.require_login
-        self._monitor_token = plan.identity.monitor_token.encode()
+        self._reading_tokens = (plan.identity.monitor_token, plan.options.fleet.console.scrape_token)
         self.visitors = visitors
         self._sessions = sessions
         self._link = link
@@ -107,6 +107,8 @@ class Gate:
         """Return whether a request may read the endpoints that show all accounts, in spite of `require_login`."""
         if (session := self.session(request)) is not None:
             return session.is_operator
-        if self._monitor_token and compare_digest(_token(request).encode(), self._monitor_token):
-            return True
+        presented = _token(request).encode()
+        for token in self._reading_tokens:
+            if token and compare_digest(presented, token.encode(errors="surrogateescape")):
+                return True
         return await self.visitors.may_scrape(request)

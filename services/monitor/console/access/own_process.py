@@ -2,7 +2,7 @@
 
 That user can read the server's files anyway. A proxy has to get its requests from somewhere: it listens, has accepted a
 connection, or has a connection to another host. A proxy that gets them through a pipe looks like a script, which is why
-`trust_local_programs` can turn this off.
+this is used only with `trust_local_programs`.
 """
 
 from __future__ import annotations

@@ -107,6 +107,10 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     on."""
     scrapers: tuple[str, ...] = ()
     """The addresses or networks that may read the monitoring endpoints in spite of `require_login`."""
+    scrape_token: str = ""
+    """A bearer token with which Prometheus may read them, from any address."""
+
+    __repr__ = repr_without("scrape_token")
 
 
 BackupGrant: TypeAlias = Literal["none", "read", "restore"]
@@ -171,12 +175,9 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """How many objects of each kind [have series](docs/metrics.md#the-limit-on-series), besides those in trouble."""
     otlp: OtlpOptions | None = None
     console: ConsoleOptions = ConsoleOptions()
-    trust_local_programs: bool = True
+    trust_local_programs: bool = False
     """Lets the monitor [infer that a script of the server's user is
-    local](docs/howto/expose-the-console.md#who-can-log-in). The production configurations turn it off.
-
-    A release that does not know this key ignores it in an earlier `fleet` block, whereas in `console` it would
-    ignore that whole block."""
+    local](docs/howto/expose-the-console.md#who-can-log-in). A forwarder of that user can pass for such a script."""
     log_format: str = "text"
     """`json` writes each [log line](docs/howto/observe.md#logs) as an object."""
     account_server: AccountServerOptions | None = None

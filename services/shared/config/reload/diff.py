@@ -203,7 +203,13 @@ def _format_value(value: object) -> str:
     return "none" if value is None else quote(value) if isinstance(value, str) else str(value)
 
 
+def _format_digest(secret: str) -> str:
+    return f"digest {zlib.crc32(secret.encode(errors='surrogateescape')):08x}"
+
+
 def _console_option(name: str, options: Options) -> str:
+    if name == "scrape_token":
+        return _format_digest(options.fleet.console.scrape_token)
     return _format_value(getattr(options.fleet.console, name))
 
 
@@ -211,7 +217,7 @@ def _otlp_option(name: str, options: Options) -> str:
     """The headers may have a secret, so only a short digest of them is shown."""
     otlp = options.fleet.otlp or OtlpOptions()
     if name == "headers":
-        return f"digest {zlib.crc32(repr(sorted(otlp.headers.items())).encode()):08x}"
+        return _format_digest(repr(sorted(otlp.headers.items())))
     return _format_value(getattr(otlp, name))
 
 

@@ -98,9 +98,9 @@ def _issuers(entry: Entry) -> object:
     return parse_issuers(entry)
 
 
-def _client_token(entry: Entry) -> str:
+def _token(entry: Entry) -> str:
     if not (token := string(entry)):
-        raise entry.error("client_token must not be empty")
+        raise entry.error(f"{entry.key.lower()} must not be empty")
     return token
 
 
@@ -253,6 +253,7 @@ _CONSOLE_RULES: Final = table(
     ("trusted_proxies", "trusted_proxies", _networks),
     ("require_login", "require_login", boolean),
     ("scrapers", "scrapers", _networks),
+    ("scrape_token", "scrape_token", _token),
     ("ca_file", "ca_file", string),
 )
 _OTLP_RULES: Final = table(
@@ -269,7 +270,7 @@ _RULES: Final = table(
     ("stream_workers", "stream_workers", _threads_or_automatic),
     ("long_step", "long_step_ns", _positive_duration),
     ("data_dir", "data_dir", string),
-    ("client_token", "client_token", _client_token),
+    ("client_token", "client_token", _token),
     ("issuers", "issuers", _issuers),
     ("auto_finalize", "auto_finalize", boolean),
     ("stream_sync_intervals", "stream_sync_intervals", boolean),

@@ -44,7 +44,7 @@ _NEVER_NULL: Final = frozenset(
         )
     ).split()
 )
-_LOGIN_SECRETS: Final = frozenset(("password", "pass", "alternate_password", "token", "client_token"))
+_LOGIN_SECRETS: Final = frozenset(("password", "pass", "alternate_password", "token", "client_token", "scrape_token"))
 
 
 class ParseNotes:

@@ -99,6 +99,8 @@ def test_fleet_data_dir_cannot_change() -> None:
 def test_refusal_names_the_changed_option_of_a_block() -> None:
     scrapers = FleetOptions(console=ConsoleOptions(scrapers=("10.0.0.0/8",)))
     assert _reason(Options(), Options(fleet=scrapers)).endswith('fleet console scrapers: old=[], new=["10.0.0.0/8"]')
+    reason = _reason(Options(), Options(fleet=FleetOptions(console=ConsoleOptions(scrape_token="s3cret"))))
+    assert "scrape_token" in reason and "s3cret" not in reason
     before, after = (
         Options(fleet=FleetOptions(otlp=OtlpOptions(headers={"key": key}))) for key in ("s3cret", "hidden")
     )

@@ -1,0 +1,33 @@
+"""Makes `natsfleet up` and the image ask for `NATS_TOKEN` if their configuration would admit everybody."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.shared.config.errors import ValidationError
+from services.shared.config.options.node import Options
+
+TOKEN_VARIABLE: Final = "NATS_TOKEN"
+USE_TOKEN_VARIABLE: Final = "NATSFLEET_USE_TOKEN"
+"""The image sets this. Without it, `natsfleet server` takes no notice of the token, like nats-server."""
+
+
+def require_token(options: Options, token: str) -> Options:
+    """Return options that admit no client without a secret. Raise ValidationError if the token cannot be added."""
+    # Imported lazily, because most starts have no token.
+    from services.shared.config.summary import authenticates_clients
+    from services.shared.role_link.console import is_loopback
+
+    if authenticates_clients(options):
+        return options
+    if options.no_auth_user or options.authorization.defined:
+        raise ValidationError(
+            f"{TOKEN_VARIABLE} is set, but the configuration admits clients without credentials; "
+            "unset the variable, or remove no_auth_user and any authorization block without users"
+        )
+    console = options.fleet.console
+    if not is_loopback(options.http_host or options.host):
+        console = replace(console, require_login=True)
+    return replace(options, fleet=replace(options.fleet, client_token=token, console=console))
