@@ -91,6 +91,8 @@ natsfleet:
   requireToken: ""
   # The hook and the backup job run their commands in a pod of the cluster with `kubectl exec`, so they need no NATS login.
   kubectlImage: registry.k8s.io/kubectl:v1.34.3
+  # When Argo CD runs the hook. Set PreSync after the first sync, which that would block because no pod runs yet.
+  argoHook: PostSync
   backup:
     # deploy/helm/backup.yaml sets these.
     schedule: ""
@@ -204,14 +206,22 @@ extraResources:
       {{- range until $replicas }}
       {{- $keep = append $keep (printf "%s%s-%d" $.Values.config.serverNamePrefix $set .) }}
       {{- end }}
-      {{- /* The running pods may have a release without the command. Their routes tell whether the cluster shrinks. */}}
+      {{- $own := printf "%s%s-[0-9]*" .Values.config.serverNamePrefix $set }}
+      {{- /* `--keep` also finishes an interrupted removal, but it would remove the nodes of other releases too. A pod
+        that cannot list or remove the nodes refuses if its routes show that the cluster shrinks. */}}
       {{- $script := join "\n" (list
-        (printf "if natsfleet admin --help | grep -q -e --keep; then exec natsfleet admin remove --local --keep %s; fi" (join "," $keep))
+        `peers=$(natsfleet health --page /raftz | grep -o '"name": *"[^"]*"' | cut -d'"' -f4)`
+        `if [ -n "$peers" ] && natsfleet admin --help | grep -q -e --keep; then`
+        (printf `  if ! echo "$peers" | grep -qvx '%s'; then exec natsfleet admin remove --local --keep %s; fi` $own (join "," $keep))
+        (printf `  surplus=$(printf '%%s\n' "$peers" "$SERVER_NAME" | grep -x '%s' | grep -vxF -e %s) || exit 0` $own (join " -e " $keep))
+        "  exec natsfleet admin remove --local $surplus"
+        "fi"
         (printf "if grep -q '[/@]%s-%d[.]' /etc/nats-config/nats.conf; then" $set $replicas)
-        "  echo 'The running release cannot remove nodes. Upgrade it first, and then lower the replica count.' >&2; exit 1"
+        "  echo 'This pod cannot list or remove nodes. It needs JetStream, its monitoring port and release 1.2.0. Upgrade it first, and then lower the replica count.' >&2; exit 1"
         "fi") }}
       {{- $hook := dict "root" . "name" (printf "%s-scale" $set) "script" $script "annotations" (dict
         "helm.sh/hook" "pre-upgrade,pre-rollback"
+        "argocd.argoproj.io/hook" .Values.natsfleet.argoHook
         "helm.sh/hook-weight" "-1"
         "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded") }}
       {{- include "natsfleet.access" $hook }}

@@ -167,6 +167,21 @@ def test_own_route_login_and_own_secret_replace_the_generated_ones():
     assert "nats-secrets" not in json.dumps(list(objects.values()))
 
 
+def test_argo_cd_runs_the_hook_before_a_sync_only_when_told_to():
+    for flags, phase in (((), "PostSync"), (("--set=natsfleet.argoHook=PreSync",), "PreSync")):
+        hooks = [each for (_, name), each in render(*flags).items() if name == "nats-scale"]
+        assert [each["metadata"]["annotations"]["argocd.argoproj.io/hook"] for each in hooks] == [phase] * 4
+
+
+def test_helm_scales_down_after_kubectl_scale(api):
+    run(*build_helm_command("install", "--set=config.cluster.replicas=5"), **api.environment)
+    for count in (3, 5):
+        api.kubectl("scale", "statefulset/nats", f"--replicas={count}")
+    assert "--force-conflicts" in (REPOSITORY / "docs/howto/kubernetes.md").read_text()
+    run(*build_helm_command("upgrade", "--no-hooks", "--force-conflicts"), **api.environment)
+    assert count_replicas(api) == 3
+
+
 def test_jobs_follow_the_global_registry_and_fit_a_long_name():
     objects = render(*BACKUP, "--set=global.image.registry=example.com", f"--set=fullnameOverride={'n' * 52}")
     [(name, job)] = [(name, each) for (kind, name), each in objects.items() if kind == "CronJob"]

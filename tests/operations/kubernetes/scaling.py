@@ -223,6 +223,24 @@ def test_replaced_pod_is_soon_healthy(release):
         assert elapsed_s < HEALTHY_S
 
 
+def test_hook_removes_no_node_of_another_release(release):
+    """The pod nats-3 stands in for such a node, under another server name."""
+
+    def count_members():
+        return json.loads(release.get("nats-0", "/jsz").text)["meta_cluster"]["cluster_size"]
+
+    release.upgrade(3)
+    release.objects = render("--set=config.cluster.replicas=4", "--set=config.serverNamePrefix=west-")
+    release.scale(4)
+    release.objects = render("--set=config.cluster.replicas=5")
+    release.scale(5)
+    eventually_blocking(lambda: count_members() == 5)
+    hook = render()["Job", "nats-scale"]["spec"]
+    assert "removed nats-4." in release.run_job(hook, via="nats-4").stderr
+    assert release.run_job(hook).returncode == 0
+    assert count_members() == 4
+
+
 def test_release_without_the_command_can_be_upgraded_but_not_shrunk(release, tmp_path):
     admin = (build := derived_build(tmp_path / "earlier")) / "services/tools/admin.py"
     admin.write_text(admin.read_text().replace("--keep", "--other"))
