@@ -17,7 +17,12 @@ from msgspec.structs import replace
 from services.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE
 from services.cli.flags import CheckConfig, Run, parse_command_line
 from services.cli.server import find_drop_ins, read_file
-from services.jetstream_node.storage.directory import DIRECTORY, check_foreign_streams, temporary_store_dir
+from services.jetstream_node.storage.directory import (
+    DIRECTORY,
+    check_foreign_streams,
+    choose_store_dir,
+    temporary_store_dir,
+)
 from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
@@ -161,7 +166,9 @@ def _check_access(options: Options, *, token: str) -> None:
 def _prepare(options: Options | None) -> None:
     store = ""
     if options is not None and options.jetstream is not None:
-        parent = options.store_dir or temporary_store_dir(os.environ.get("TMPDIR", "/tmp"))
+        temp_dir = os.environ.get("TMPDIR", "/tmp")
+        chosen = choose_store_dir(store_dir=options.store_dir, data_dir=options.fleet.data_dir, temp_dir=temp_dir)
+        parent = chosen or temporary_store_dir(temp_dir)
         try:
             # Even the default directory holds nats-server's streams only if a volume is mounted there.
             check_foreign_streams(store := os.path.join(parent, DIRECTORY), is_configured=True, report=lambda _: None)

@@ -14,6 +14,7 @@ from services.jetstream_node.meta.bootstrap import new_meta_id
 from services.jetstream_node.storage.directory import (
     DIRECTORY,
     check_foreign_streams,
+    choose_store_dir,
     describe_limits,
     lock_store,
     lock_temporary_store,
@@ -121,13 +122,15 @@ def open_resources(
     """
     settings = options.jetstream
     assert settings is not None, "this role requires JetStream to be enabled"
-    if options.store_dir:
+    if store_dir := choose_store_dir(store_dir=options.store_dir, data_dir=options.fleet.data_dir, temp_dir=temp_dir):
         # Check before locking, which would write a file among nats-server's.
-        check_foreign_streams(os.path.join(options.store_dir, DIRECTORY), is_configured=True, report=log.error)
-        directory, lock_fd = lock_store(options.store_dir, name=options.server_name)
+        check_foreign_streams(os.path.join(store_dir, DIRECTORY), is_configured=True, report=log.error)
+        directory, lock_fd = lock_store(store_dir, name=options.server_name)
     else:
         log.warn("Temporary storage directory used, data could be lost on system reboot")
         directory, lock_fd = lock_temporary_store(temporary_store_dir(temp_dir), name=options.server_name)
+        if options.fleet.data_dir:
+            log.warn(f"To keep the store, stop the server and move {directory} to {options.fleet.data_dir}/{DIRECTORY}")
         check_foreign_streams(directory, is_configured=False, report=log.error)
     if (mount := read_mount(lock_fd)) is not None and (unmet := describe_limits(mount)):
         log.warn(f"JetStream: the store {directory} is on {mount.kind}: {unmet}")

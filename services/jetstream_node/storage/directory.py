@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from services.shared.files.atomic_write import QUARANTINE
-from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
+from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
 from services.shared.linux.mounts import Mount
 from services.shared.wire.plurals import counted
 
@@ -81,6 +81,19 @@ def lock_store(store_dir: str, *, name: str) -> LockedDirectory:
 def temporary_store_dir(temp_dir: str) -> str:
     """Return the `store_dir` of a server that has none."""
     return os.path.join(temp_dir, "nats")
+
+
+def choose_store_dir(*, store_dir: str, data_dir: str, temp_dir: str) -> str:
+    """Return the `store_dir` in effect, or an empty string for the temporary one.
+
+    The `data_dir` is the default, unless it has no store and the temporary directory has one, which may hold messages.
+    """
+    if store_dir or not data_dir:
+        return store_dir
+    if os.path.isdir(os.path.join(data_dir, DIRECTORY)):
+        return data_dir
+    temporary_stores = glob.glob(f"{DIRECTORY}*/{LOCK_FILE}", root_dir=temporary_store_dir(temp_dir))
+    return "" if temporary_stores else data_dir
 
 
 def lock_temporary_store(store_dir: str, *, name: str) -> LockedDirectory:

@@ -154,8 +154,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """A step of a shared thread that uses this much CPU time is [logged and
     counted](docs/howto/observe.md#long-steps)."""
     data_dir: str = ""
-    """Holds the readiness files in `run/`, which otherwise go under `TMPDIR`. With `up`, it defaults to `./data` and
-    is the default `store_dir`."""
+    """Holds the readiness files in `run/`, which otherwise go under `TMPDIR`. With `up`, it defaults to `./data`.
+    It is the default `store_dir`, unless only `TMPDIR` has a store: that one is used, with a warning, until you move it."""
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""
     """Like `authorization { token }`, but allows a [system user with an nkey](docs/howto/secure.md#without-compose).
