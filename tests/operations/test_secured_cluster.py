@@ -28,7 +28,7 @@ def write_config(folder, authority, name):
     (own / "ca.pem").symlink_to(authority.ca_file)
     text = read_block("text").replace("server_name: n1", f"server_name: {name}").replace("0.0.0.0", HOSTS[name])
     for other, address in HOSTS.items():
-        text = text.replace(f"@{other}:", f"@{address}:")
+        text = text.replace(f"//{other}:", f"//{address}:")
     (path := own / "node.conf").write_text(text.replace("/etc/natsfleet", str(own)).replace("/var/lib", str(own)))
     return path
 
@@ -41,6 +41,7 @@ def test_cluster_admits_only_the_token_and_the_system_user(host, tmp_path):
 
     authority = CertificateAuthority(tmp_path)
     variables = {"SYSTEM_NKEY": shell(read_block("sh")).split()[-1], "NATS_TOKEN": "t0ken"}
+    variables |= {"NATS_ROUTE_PASSWORD": "routes", "NATS_SCRAPE_TOKEN": "scrapers"}
     with ExitStack() as nodes:
         for name in HOSTS:
             command = [installed_build() / "bin/natsfleet", "server", "-c", write_config(tmp_path, authority, name)]
@@ -50,3 +51,5 @@ def test_cluster_admits_only_the_token_and_the_system_user(host, tmp_path):
         assert "3 replies" in shell("nats --nkey system.nk server ping 3")
         assert "Authorization Violation" in shell("nats publish orders x", fails=True)
         assert probe(f"http://{HOSTS['n1']}:8222/varz").status == 401
+        assert probe(f"http://{HOSTS['n1']}:8222/metrics", token="scrapers").status == 200
+        assert (tmp_path / "system.nk").stat().st_mode & 0o777 == 0o600

@@ -150,7 +150,9 @@ async def test_console_admits_nobody_whom_the_client_port_refuses(fleet, nursery
         if scheme == "https" and "tls {" not in config:
             config += f"\n{fleet.tls('n1')}\nallow_non_tls: true"
         proxies = 'trusted_proxies: "127.0.0.1"' * (trust == "trusted")
-        config += f'\n{scheme}: "0.0.0.0:8222"\nfleet {{ console {{ login: true, {proxies} }} }}'
+        config += (
+            f'\n{scheme}: "0.0.0.0:8222"\nfleet {{ console {{ login: true, {proxies} }}, trust_local_programs: true }}'
+        )
         host = "0.0.0.0" if listen == "any" else "127.0.0.1"
         fleet.start("n1", config, listen=f"{host}:4222", network=networks.namespace("n1"))
         fleet["n1"].wait_ready()

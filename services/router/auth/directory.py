@@ -220,9 +220,9 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
 
     @property
     def takes_tokens(self) -> bool:
-        """Whether a token can log in on some listener, so that a user name which is not configured may be one."""
+        """Whether some listener has a token, so that a user name which is not configured may be one."""
         singles = (policy.single for policy in self.listeners.values())
-        return self.callout is not None or any(each is not None and each.kind is UserKind.TOKEN for each in singles)
+        return any(each is not None and each.kind is UserKind.TOKEN for each in singles)
 
     def label(self, account: str) -> str:
         """Return an account's display name, falling back to its name if a reload removed it."""

@@ -236,7 +236,7 @@ def test_hook_removes_no_node_of_another_release(release):
     release.scale(5)
     eventually_blocking(lambda: count_members() == 5)
     hook = render()["Job", "nats-scale"]["spec"]
-    assert "removed nats-4." in release.run_job(hook, via="nats-4").stderr
+    assert "removed nats-4." in release.run_job(hook, via="nats-4").stdout
     assert release.run_job(hook).returncode == 0
     assert count_members() == 4
 
