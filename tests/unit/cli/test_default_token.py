@@ -1,0 +1,24 @@
+"""What NATS_TOKEN changes in the options of `natsfleet up` and the image."""
+
+import pytest
+
+from services.cli.default_token import require_token
+from services.shared.config.errors import ValidationError
+from services.shared.config.options.authorization import AuthorizationOptions
+from services.shared.config.options.node import Options
+
+
+@pytest.mark.parametrize(("http_host", "requires_login"), [("", True), ("127.0.0.1", False)])
+def test_open_server_gets_the_token_and_guards_a_reachable_monitor(http_host, requires_login):
+    fleet = require_token(Options(http_host=http_host), "secret").fleet
+    assert (fleet.client_token, fleet.console.require_login) == ("secret", requires_login)
+
+
+def test_other_logins_stay():
+    options = Options(authorization=AuthorizationOptions(user="app", password="word"))
+    assert require_token(options, "secret") == options
+
+
+def test_user_without_credentials_cannot_get_around_the_token():
+    with pytest.raises(ValidationError, match="NATS_TOKEN is set"):
+        require_token(Options(no_auth_user="guest"), "secret")
