@@ -18,6 +18,7 @@
 //! | `claims` | The leaders of Raft groups, and the messages that wait for one |
 //! | `accounts` | The account table |
 //! | [`connections`] | Connections, their output, timers and subscriptions |
+//! | `rights` | What a sender may have others publish |
 //! | `cluster` | Routes, gateways, leafnodes |
 //! | [`role_link`] | The link between a router and its jetstream_node |
 //! | `routing` | Matching and delivery |
@@ -36,6 +37,7 @@ pub mod monitoring;
 pub mod mqtt;
 pub mod protocol;
 pub mod rates;
+mod rights;
 pub mod role_link;
 mod routing;
 mod settings;

@@ -85,7 +85,7 @@ impl Model {
             traffic.in_bytes += bytes;
         }
         let (subject, reply) = (&message.subject, &message.reply);
-        if [&b"_R_."[..], b"_GR_.", b"$JS.ACK."].iter().any(|reserved| reply.starts_with(reserved)) {
+        if [&b"_R_."[..], b"_GR_.", b"$JS."].iter().any(|reserved| reply.starts_with(reserved)) {
             let text = format!("Permissions Violation for Publish with Reply of {}", quote(reply));
             plan.before.push(err(&text));
             plan.violations.push((Violation::Reply, reply.clone(), Vec::new()));

@@ -20,6 +20,7 @@ from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
+from services.jetstream_node.replicas.stream_subjects import StreamSubjects
 from services.jetstream_node.replicas.swaps import Swaps
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
@@ -89,6 +90,7 @@ class Reconciler:
         self._swaps = swaps
         self._log = log
         self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain, log=log)
+        self._stream_subjects = StreamSubjects(store, registry)
         self._is_stopping = False
         self._is_suspended = False
         self._yielded: frozenset[int] = frozenset()
@@ -367,6 +369,9 @@ class Reconciler:
 
     def _schedule(self, group: int) -> None:
         replica = self._replicas[group]
+        assignment = self._machine.by_group.get(group)
+        is_hosted = assignment is not None and self._leaders.local_id in assignment.hosts
+        self._stream_subjects.update(group, is_hosted=is_hosted)
         self._update_direct_gets(group, replica)
         if self._nursery is None or group in self._reconciling:
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
@@ -18,6 +19,7 @@ _ACCOUNT_HASH_CHARS: Final = 32
 API_PREFIX: Final = "$JS.API."
 SUBJECT_BYTES_MAX: Final = 16 << 10
 """Maximum subject length in a configuration. By default, routes accept 64 KiB and clients can publish to 4 KiB."""
+_RESERVED_DESTINATION: Final = re.compile(r"_R_\.|_GR_\.|\$JS\.(?:API|ACK|FC|SNAPSHOT|EVENT|[^.]+\.API)(?:\.|\Z)")
 
 
 _hash_account: Final = lru_cache(1024)(short_hash)
@@ -46,6 +48,11 @@ class DeadLetterSubjects:
 def is_too_long(subject: str) -> bool:
     """Return whether a subject exceeds `SUBJECT_BYTES_MAX`."""
     return len(subject.encode(errors="replace")) > SUBJECT_BYTES_MAX
+
+
+def is_reserved_destination(subject: str) -> bool:
+    """Return whether servers would take the deliveries on a subject for requests, acks, advisories or responses."""
+    return _RESERVED_DESTINATION.match(subject) is not None
 
 
 def api_prefixes(domain: str) -> tuple[str, ...]:

@@ -23,3 +23,5 @@ CLAIM_TAG: Final = 8 << 32
 """Interest that only informs routers. A claim adds its group."""
 SWAP_TAG: Final = CLAIM_TAG | 1 << 31
 """A claim for a replacement, which adds its group. It may have the same subject as one of that group's own claims."""
+STREAM_SUBJECT_TAG: Final = CLAIM_TAG | 1 << 30
+"""A subject that a stream of this node stores, which adds its group."""

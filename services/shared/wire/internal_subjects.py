@@ -74,6 +74,11 @@ def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) ->
     return f"{CLUSTER_PREFIX}CLAIM.{group_key}.{term}.{node}.{'R' if is_replicated else 'U'}.C"
 
 
+def stream_subject_queue(*, stream: str, account: str) -> str:
+    """Return the queue name under which a stream's hosts announce its subjects. Routers treat it like that of a claim."""
+    return f"{CLUSTER_PREFIX}CLAIM.STREAM.{stream}.{account}"
+
+
 def silent_node(node: int) -> str:
     """Return the subject to which a jetstream_node subscribes to have its router ignore the claims of a silent node."""
     return f"{CLUSTER_PREFIX}SILENT.{node}"

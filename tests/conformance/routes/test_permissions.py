@@ -8,6 +8,7 @@ from tests.conftest import Dial, StartServer
 from tests.kit.clusters import cluster_config
 from tests.kit.monitoring import get
 from tests.kit.route_peer import RoutePeer, route_peer
+from tests.kit.servers import ServerKind
 
 ACCOUNTS = "accounts { X { users: [{user: x, password: x}] } }\nno_auth_user: x\n"
 SUBSCRIBED = ("in.a", "in.>", "in.*", "in.secret", ">", "other", "*.a")
@@ -71,15 +72,18 @@ async def test_export_filters_messages(shared_server: StartServer, login: Dial, 
         assert {tokens[2] for tokens in lines if tokens[:2] == ["RMSG", "X"]} == expected
 
 
-async def test_inbound_messages_are_not_checked(shared_server: StartServer, login: Dial) -> None:
+async def test_import_filters_inbound_messages(shared_server: StartServer, login: Dial) -> None:
+    """nats-server relies on the peer to send only what it has been asked for."""
     server = shared_server(config('import: "in.>"'))
     client = await login(server)
     await client.subscribe("other")
-    await client.ping_pong()
+    await client.subscribe("in.marker", sid="2")
     async with route_peer(server) as peer:
         await peer.handshake()
-        await peer.send(b"RMSG X other 1\r\nm\r\n")
-        await client.expect(b"MSG other 1 1\r\nm\r\n")
+        await peer.send(b"RMSG X other 1\r\nm\r\nRMSG X in.marker 1\r\nm\r\n")
+        if server.kind is ServerKind.NATS_SERVER:
+            await client.expect(b"MSG other 1 1\r\nm\r\n")
+        await client.expect(b"MSG in.marker 2 1\r\nm\r\n")
 
 
 async def test_permissions_appear_in_info_and_routez(shared_server: StartServer) -> None:

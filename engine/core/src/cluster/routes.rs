@@ -368,9 +368,7 @@ impl InterestChange<'_> {
 /// Node-local subjects are not advertised to routes, nor are throttles and claims to peers that do not know them.
 fn accepts_interest(conn: &Conn, scope: SubjectScope, queue: Option<&[u8]>) -> bool {
     let throttles = conn.kind.is_role_link() || conn.admission.natsfleet;
-    scope.includes(conn.kind)
-        && (throttles || queue != Some(THROTTLE_QUEUE))
-        && (conn.follows_claims() || !is_claim(queue))
+    scope.includes(conn.kind) && (throttles || queue != Some(THROTTLE_QUEUE)) && conn.carries_queue(queue)
 }
 
 /// Encodes `RS+ [account] subject [queue weight]`, or `RS-` if `count` is 0. Uses `LS+` and `LS-` if there is an

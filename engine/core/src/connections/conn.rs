@@ -14,6 +14,7 @@ use crate::connections::{LinkDelay, SiteInterest};
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
+use crate::protocol::claim::{is_claim, STREAM_QUEUE_PREFIX};
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
@@ -146,6 +147,12 @@ impl Conn {
     #[inline]
     pub(crate) fn follows_claims(&self) -> bool {
         self.admission.claims || matches!(self.kind, ConnKind::JetStream | ConnKind::Router)
+    }
+
+    /// Whether interest with this queue name may cross the connection.
+    pub(crate) fn carries_queue(&self, queue: Option<&[u8]>) -> bool {
+        let names_stream = queue.is_some_and(|name| name.starts_with(STREAM_QUEUE_PREFIX));
+        !is_claim(queue) || self.follows_claims() || (names_stream && self.kind == ConnKind::Sibling)
     }
 
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {

@@ -5,7 +5,7 @@ use crate::monitoring::{RefusalCause, Violation};
 use crate::protocol::claim::API_CLAIM_SUBJECT;
 use crate::protocol::{errors, ConnKind};
 use crate::subjects::permissions::{Permissions, ReadScope};
-use crate::subjects::reserved::{SubjectScope, CLUSTER_PREFIX};
+use crate::subjects::reserved::{is_api, SubjectScope, CLUSTER_PREFIX};
 
 impl Conn {
     /// Returns the stored subjects that this connection may read in an account that restricts reads.
@@ -16,17 +16,18 @@ impl Conn {
     /// Lets a user with `allow_responses` publish to the reply subject of a message that it has received.
     #[inline]
     pub(crate) fn grant_reply(&mut self, reply: &[u8], now_ns: u64) {
-        if let Some(permissions) = self.admission.permissions.as_ref().filter(|_| !reply.is_empty()) {
-            if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(reply)) {
-                self.reply_grants.get_or_insert_default().grant(reply, spec, now_ns as i64);
-            }
+        let Some(permissions) = self.admission.permissions.as_ref().filter(|_| !reply.is_empty()) else { return };
+        let Some(spec) = permissions.responses() else { return };
+        // Another server may have let its client choose an API subject, and a response must not become a request.
+        if !permissions.can_publish(reply) && !is_api(reply) {
+            self.reply_grants.get_or_insert_default().grant(reply, spec, now_ns as i64);
         }
     }
 }
 
 /// Routes reuse client permissions (`cluster { permissions }`). Publish stands for import and limits the interest
-/// advertised to the peer; subscribe stands for export and limits the interest accepted from it. As for clients,
-/// wildcards are matched literally. Inbound messages are not checked, since they follow advertised interest.
+/// advertised to the peer and the messages accepted from it; subscribe stands for export and limits the interest accepted
+/// from it. As for clients, wildcards are matched literally.
 impl Conn {
     /// Returns the permissions if this is a route. Internal traffic is exempt, so allow lists need not include it.
     fn route_permissions(&self, scope: SubjectScope) -> Option<&Permissions> {
@@ -37,6 +38,12 @@ impl Conn {
     pub(crate) fn may_import(&self, scope: SubjectScope, subject: &[u8]) -> bool {
         self.route_permissions(scope)
             .is_none_or(|permissions| permissions.can_publish(subject) || self.is_api_claim(subject))
+    }
+
+    /// Returns true if a message from this peer is accepted. The response to an imported request always is.
+    pub(crate) fn may_send(&self, scope: SubjectScope, subject: &[u8]) -> bool {
+        self.route_permissions(scope)
+            .is_none_or(|permissions| permissions.can_publish(subject) || subject.starts_with(b"_R_."))
     }
 
     /// Returns true if the peer's interest in `subject` is accepted.
@@ -120,7 +127,7 @@ pub fn is_reserved(subject: &[u8], system: bool) -> bool {
 pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
     match reply.first() {
         Some(b'_') => reply.starts_with(b"_R_.") || reply.starts_with(b"_GR_."),
-        Some(b'$') => reply.starts_with(b"$JS.ACK."),
+        Some(b'$') => reply.starts_with(b"$JS."),
         _ => false,
     }
 }

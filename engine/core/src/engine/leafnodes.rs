@@ -7,6 +7,7 @@
 //! them is closed; a denied message from a hub is only dropped. [Enrolled sites](super::sites) have stricter rules.
 
 use crate::cluster::LOOP_PREFIX;
+use crate::engine::rights::{needs_rights_check, to_parts};
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
@@ -14,13 +15,13 @@ use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::{errors, ConnKind, GatewayReply, Message};
 use crate::subjects::mapping::Mapped;
-use crate::subjects::reserved::{is_api, may_be_stream_output, mqtt_original};
+use crate::subjects::reserved::{is_api, is_consumer_feedback, may_be_stream_output, mqtt_original};
 use crate::subjects::subject;
 
 /// Prefixes exempt from subscribe permissions.
 const EXEMPT_SUB_PREFIXES: [&[u8]; 3] = [LOOP_PREFIX, b"_GR_.", b"$GR."];
-/// Prefixes exempt from publish permissions.
-const EXEMPT_PUB_PREFIXES: [&[u8]; 2] = [b"_R_.", b"$JS.ACK."];
+/// The responses to imported requests are exempt from publish permissions. Their subjects cannot be guessed.
+const EXEMPT_PUB_PREFIX: &[u8] = b"_R_.";
 
 impl Engine {
     /// Checks a leafnode subscription for loops and permissions. On failure, closes the connection and returns false.
@@ -59,21 +60,39 @@ impl Engine {
         let plain = GatewayReply::parse(subject).map_or(subject, |routed| routed.reply);
         let permitted =
             conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_publish(plain))
-                || EXEMPT_PUB_PREFIXES.iter().any(|prefix| plain.starts_with(prefix))
+                || plain.starts_with(EXEMPT_PUB_PREFIX)
                 || conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64));
         // nats-server forwards the stored copies of MQTT messages whatever their original subject is.
-        if !permitted && conn.kind == ConnKind::LeafSpoke && mqtt_original(subject).is_none() {
+        if permitted || conn.kind != ConnKind::LeafSpoke || mqtt_original(subject).is_some() {
+            return permitted;
+        }
+        if is_consumer_feedback(plain) {
+            // An ack can arrive after its grant has expired.
+            self.conns.report_violation(slot, Violation::Publish, subject);
+        } else {
             let mut text = Vec::new();
             errors::push_permissions_violation_for_publish(&mut text, subject);
             self.close_for_violation(slot, Violation::Publish, subject, &text);
         }
-        permitted
+        false
+    }
+
+    /// Checks the subjects that a message names.
+    fn check_leafnode_rights(&mut self, slot: u32, p: &RoutedMessage<'_>, now_ns: u64) -> bool {
+        let Some(conn) = self.conns.get(slot) else { return false };
+        let account_id = conn.admission.account;
+        let Some(account) = self.accounts.get(account_id) else { return false };
+        // Not even a leafnode without restrictions may name an API subject, because it may not check its own clients.
+        if !needs_rights_check(conn, account, !p.reply.is_empty() || p.header_bytes.is_some()) && !is_api(p.reply) {
+            return true;
+        }
+        self.check_rights(slot, account_id, to_parts(p.subject, p.header_bytes, p.body), p.reply, now_ns)
     }
 
     /// Publishes a message received from a leafnode or hub.
     pub(super) fn publish_from_leafnode(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         self.count_from_leafnode(slot, p.body.len() as u64);
-        if self.check_leafnode_publish(slot, p.subject, now_ns) {
+        if self.check_leafnode_publish(slot, p.subject, now_ns) && self.check_leafnode_rights(slot, p, now_ns) {
             self.deliver_from_leafnode(slot, p, false, buffer, now_ns);
         } else if let Some(tracing) = &mut self.tracing {
             tracing.record_denial(p.subject);

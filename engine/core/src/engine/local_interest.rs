@@ -3,7 +3,9 @@
 use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, InterestRef, InterestSource, SubRef};
 use crate::collections::budget::Budget;
 use crate::engine::Engine;
+use crate::protocol::claim::REMOTE_STREAM_QUEUE;
 use crate::protocol::ConnKind;
+use crate::rights::may_hide_stream;
 use crate::role_link::api_interest::{LOCAL_API_PREFIX, WATCH_SUBJECT};
 use crate::subjects::reserved::THROTTLE_QUEUE;
 
@@ -20,6 +22,9 @@ impl Engine {
                 self.count_api_watch(interest, delta);
             }
             self.count_interest(InterestSource::from_owner(owner), interest, delta);
+        }
+        if self.conns.settings().siblings {
+            self.count_remote_stream(sub, interest, delta);
         }
         if !self.leafnodes.is_empty() {
             self.leafnodes.update_interest(&mut self.conns, &self.accounts, owner, interest, delta);
@@ -121,6 +126,14 @@ impl Engine {
     fn count_api_watch(&mut self, (account, subject, queue): InterestRef<'_>, delta: i64) {
         if queue.is_none() && subject.starts_with(LOCAL_API_PREFIX) {
             self.count_interest(InterestSource::Local, (account, WATCH_SUBJECT, Some(THROTTLE_QUEUE)), delta);
+        }
+    }
+
+    /// Tells this node's other routers, which do not see where interest comes from, that it may be that of a stream.
+    fn count_remote_stream(&mut self, sub: SubRef, (account, subject, queue): InterestRef<'_>, delta: i64) {
+        let Some(conn) = self.conns.get(sub.slot) else { return };
+        if queue.is_none() && may_hide_stream(conn, sub.origin.is_some(), subject, None) {
+            self.count_interest(InterestSource::Upstream, (account, subject, Some(REMOTE_STREAM_QUEUE)), delta);
         }
     }
 

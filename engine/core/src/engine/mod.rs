@@ -34,6 +34,7 @@ mod publish;
 mod rate_limits;
 mod remote_interest;
 mod restricted_reads;
+mod rights;
 mod server_input;
 mod service_imports;
 mod sites;
@@ -50,6 +51,7 @@ use crate::cluster::{Gateways, Leafnodes, Routes};
 use crate::collections::hash::Rng;
 use crate::connections::{Connections, RequesterCache, Subscriptions};
 use crate::monitoring::EventQueue;
+use crate::rights::StreamSubjects;
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::holds::Holds;
 use crate::routing::{BatchPublisher, MessageTrace, RestrictedReads, ServiceRequests};
@@ -78,6 +80,7 @@ pub struct Engine {
     /// Role link state, used in a jetstream_node.
     router: RouterLink,
     claims: claims::ClaimState,
+    stream_subjects: StreamSubjects,
     evictions: lame_duck::Evictions,
     awaited_streams: new_streams::AwaitedStreams,
     /// Connections whose paused input may continue.
@@ -123,6 +126,7 @@ impl Engine {
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),
             claims: Default::default(),
+            stream_subjects: StreamSubjects::default(),
             evictions: Default::default(),
             awaited_streams: Default::default(),
             resumed: Vec::new(),

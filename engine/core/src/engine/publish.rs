@@ -4,6 +4,7 @@
 //! precomputed frame prefix and the tail from the input.
 
 use crate::connections::is_reserved_reply;
+use crate::engine::rights::{needs_rights_check, to_parts};
 use crate::engine::Engine;
 use crate::monitoring::{RefusalCause, Violation};
 use crate::mqtt::headers::{push_number, requested_qos, PLAIN};
@@ -45,6 +46,24 @@ impl Engine {
             self.conns.reject_publish(slot, Violation::Reply, p.reply);
             return;
         }
+        let headers = headers_to_search(p);
+        if needs_rights_check(conn, account, !p.reply.is_empty() || headers.is_some()) && conn.is_client() {
+            return self.publish_checked(slot, account_id, p, buffer, now_ns);
+        }
+        self.publish_admitted(slot, p, buffer, now_ns)
+    }
+
+    #[inline(never)]
+    fn publish_checked(&mut self, slot: u32, account: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
+        if self.check_rights(slot, account, to_parts(p.subject, p.header_bytes, p.body), p.reply, now_ns) {
+            self.publish_admitted(slot, p, buffer, now_ns);
+        }
+    }
+
+    #[inline(always)]
+    fn publish_admitted(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let Some(account) = self.accounts.get(conn.admission.account) else { return };
         let headers = headers_to_search(p);
         if let Some(qos) = headers.and_then(requested_qos).filter(|_| conn.kind == ConnKind::Client) {
             return self.publish_with_qos(slot, p, qos, now_ns);

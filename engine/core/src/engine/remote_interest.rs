@@ -68,7 +68,7 @@ impl Engine {
         let is_deferred = self.conns.defers_interest(slot);
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
         let name = queue.map(|(name, _)| name);
-        if is_claim(name) && !conn.follows_claims() {
+        if !conn.carries_queue(name) {
             return;
         }
         let Some(account_id) = account_id.filter(|_| !is_deferred) else {

@@ -69,7 +69,7 @@ impl Engine {
         let Some(check) = self.reads.check.take() else { return (receivers, has_services) };
         let (account, now_ns) = (message.account, message.now_ns);
         if check.has_schedule_source && !message.reply.is_empty() {
-            let (subject, payload) = (message.reply.to_vec(), SCHEDULE_SOURCE_ERROR.as_bytes());
+            let (subject, payload) = (message.reply.to_vec(), SCHEDULE_SOURCE_ERROR.as_bytes().to_vec());
             self.reads.deferred.push(Deferred::Publish { account, subject, payload, now_ns });
         }
         if let Some((delivery, origin)) = delivery.zip(origin) {
@@ -77,8 +77,8 @@ impl Engine {
             // The router of the stream's leader reports a delivery without receivers anyway.
             let is_lost = receivers == 0 && message.from_kind != ConnKind::JetStream;
             if is_lost && self.reads.was_revoked(account, message.subject, now_ns) {
-                let subject = delivery.reply.to_vec();
-                self.reads.deferred.push(Deferred::Publish { account: origin, subject, payload: WITHHELD, now_ns });
+                let (subject, payload) = (delivery.reply.to_vec(), WITHHELD.to_vec());
+                self.reads.deferred.push(Deferred::Publish { account: origin, subject, payload, now_ns });
             }
         }
         (receivers, has_services)
@@ -126,7 +126,7 @@ impl Engine {
             match work {
                 Deferred::Revoke { sub } => self.revoke_sub(sub),
                 Deferred::Publish { account, subject, payload, now_ns } => {
-                    self.publish_internal(account, &subject, b"", 0, payload, now_ns);
+                    self.publish_internal(account, &subject, b"", 0, &payload, now_ns);
                 }
             }
         }

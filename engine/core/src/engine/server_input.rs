@@ -250,6 +250,7 @@ impl Engine {
     pub(super) fn publish_routed(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) -> u64 {
         let Some(conn) = self.conns.get_mut(slot) else { return 0 };
         let (bytes, from_cid, from_kind) = (p.body.len() as u64, conn.admission.cid, conn.kind);
+        let has_permissions = conn.admission.permissions.is_some();
         let is_foreign_gateway = from_kind.is_gateway() && !conn.admission.natsfleet;
         conn.traffic.in_msgs += 1;
         conn.traffic.in_bytes += bytes;
@@ -271,6 +272,8 @@ impl Engine {
         entry.traffic.in_msgs += counted;
         entry.traffic.in_bytes += bytes;
         entry.server_traffic.count_received(from_kind, bytes);
+        let names_subjects = !p.reply.is_empty() || p.header_bytes.is_some();
+        let needs_check = counted == 1 && (has_permissions || (names_subjects && entry.importers.is_some()));
         if is_foreign_gateway && entry.subject_scope(p.subject).is_internal() {
             return 0;
         }
@@ -288,6 +291,9 @@ impl Engine {
             now_ns,
             ..Message::from_routed(slot, from_kind, account, p, buffer, &mut scratch)
         };
+        if needs_check && !self.check_routed_rights(&message) {
+            return 0;
+        }
         if may_have_marks(message.queue_filter) && from_kind != ConnKind::Router && self.pass_to_leader(&message) {
             return 1;
         }

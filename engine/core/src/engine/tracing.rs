@@ -224,8 +224,10 @@ impl Engine {
             return self.conns.check_publish(slot, destination, now_ns);
         };
         let permissions = conn.admission.permissions.as_ref().filter(|_| conn.kind.is_leaf());
-        let is_permitted =
-            destination.starts_with(b"_R_.") || permissions.is_none_or(|rules| rules.can_publish(destination));
+        let is_permitted = match permissions {
+            Some(rules) => destination.starts_with(b"_R_.") || rules.can_publish(destination),
+            None => self.sender(slot, account).is_some_and(|sender| sender.may_name(account, destination)),
+        };
         let is_system = self.accounts.get(account).is_some_and(|account| account.system);
         let is_allowed = is_permitted && !is_reserved(destination, is_system);
         if !is_allowed {

@@ -35,7 +35,7 @@ pub(crate) enum Deferred {
     Publish {
         account: u32,
         subject: Vec<u8>,
-        payload: &'static [u8],
+        payload: Vec<u8>,
         now_ns: u64,
     },
 }

@@ -100,6 +100,14 @@ pub(crate) fn is_api(subject: &[u8]) -> bool {
     }
 }
 
+/// Returns the subject of an API request without its prefix, such as `STREAM.INFO.S`.
+pub(crate) fn api_request(subject: &[u8]) -> Option<&[u8]> {
+    if !is_api(subject) {
+        return None;
+    }
+    subject.strip_prefix(b"$JS.API.").or_else(|| subject.splitn(4, |&byte| byte == b'.').nth(3))
+}
+
 /// For the subject under which an MQTT message is stored, returns the subject that it was published to.
 #[inline]
 pub(crate) fn mqtt_original(subject: &[u8]) -> Option<&[u8]> {
@@ -119,8 +127,7 @@ pub(crate) fn is_direct_get(subject: &[u8]) -> bool {
 /// Whether an API subject is audited. Pulls and direct gets are not.
 pub(crate) fn is_audited(api_subject: &[u8]) -> bool {
     let audited = |request: &[u8]| !request.starts_with(b"CONSUMER.MSG.NEXT.") && !request.starts_with(b"DIRECT.GET.");
-    let request = api_subject.strip_prefix(b"$JS.API.").or_else(|| api_subject.splitn(4, |&byte| byte == b'.').nth(3));
-    request.is_some_and(audited)
+    api_request(api_subject).is_some_and(audited)
 }
 
 /// Returns true for JetStream's own API, ack and flow control subscriptions, as opposed to a client's catch-all

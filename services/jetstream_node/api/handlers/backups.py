@@ -28,7 +28,7 @@ from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.subjects import is_too_long
+from services.jetstream_node.streams.subjects import is_reserved_destination, is_too_long
 from services.shared.backup.archive import read_entry
 from services.shared.backup.requests import BackupAccounts
 from services.shared.engine import queries
@@ -84,6 +84,8 @@ class BackupHandlers:
         params = decode(request.body, bodies.Snapshot, strict=self._settings.options.strict)
         deliver = params.deliver_subject
         if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
+            raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
+        if is_reserved_destination(deliver):
             raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
         chunk_bytes = min(max(params.chunk_size or 128 << 10, 1 << 10), 1 << 20)
         window_bytes = min(max(params.window_size or 8 << 20, chunk_bytes), 32 << 20)

@@ -30,6 +30,7 @@ from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.subjects import is_reserved_destination
 from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.engine import commands, queries
@@ -136,6 +137,8 @@ class ConsumerHandlers:
         name = request.args[1] if len(request.args) > 1 else params.config.name
         if "/" in name or "\\" in name:
             raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
+        if is_reserved_destination(params.config.deliver_subject):
+            raise ApiError(ErrorCode.DELIVER_SUBJECT_INVALID)
         return params
 
     def _normalize(self, request: Request, params: bodies.CreateConsumer, *, has_waited: bool = False) -> _Wanted:

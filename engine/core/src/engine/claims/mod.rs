@@ -66,6 +66,9 @@ impl Engine {
     /// Handles a subscription that is a claim, and forwards the messages that have waited for it.
     #[cold]
     pub(super) fn add_claim(&mut self, sub_id: u32) {
+        if let Some(sub) = self.subs.get(sub_id) {
+            self.stream_subjects.on_sub_added(sub_id, sub);
+        }
         let Some((sub, holder)) = self.subs.get(sub_id).and_then(|sub| Some((sub, self.holder_of(sub)?))) else {
             return;
         };
@@ -88,6 +91,7 @@ impl Engine {
 
     #[cold]
     pub(super) fn remove_claim(&mut self, sub_id: u32, sub: &Sub) {
+        self.stream_subjects.on_sub_removed(sub_id, sub);
         if let Some(claim) = sub.queue.as_deref().and_then(Claim::parse) {
             self.claims.table.remove(sub_id, claim.group);
         }

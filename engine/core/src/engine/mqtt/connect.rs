@@ -122,6 +122,11 @@ impl Engine {
         let (account, payload_max, version) = (conn.admission.account, conn.admission.payload_max, conn.mqtt_version());
         let mut subject = Vec::new();
         let reply = check_message(will, &self.mqtt.settings, self.conns.settings(), &mut subject)?;
+        let now_ns = conn.last_in_ns;
+        if !self.check_queued_rights(slot, will, &subject, &reply, now_ns) {
+            let text = "the will names a subject that the user may not publish to";
+            return Err(PacketError { code: reason::NOT_AUTHORIZED, text });
+        }
         let Some(subject) = self.accounts.map_subject(&mut self.rng, account, subject) else { return Ok(None) };
         if self.will_message(will, &subject, &reply, 0).bytes() as u64 > payload_max {
             return Err(too_large());

@@ -2,6 +2,7 @@
 
 use super::Entry;
 use crate::connections::is_reserved_reply;
+use crate::engine::rights::needs_rights_check;
 use crate::engine::Engine;
 use crate::mqtt::codec::properties::{CORRELATION_DATA, RESPONSE_TOPIC, TOPIC_ALIAS};
 use crate::mqtt::codec::{reason, PacketError, Publish, Version};
@@ -82,6 +83,7 @@ impl Engine {
                 b"",
                 now_ns,
             ),
+            false if !self.check_response_topic(slot, &subject, &reply, now_ns) => Ok(()),
             false => {
                 let (headers, reply) = self.live_headers(cid, publish, &subject, reply, now_ns);
                 self.publish_live(
@@ -94,6 +96,32 @@ impl Engine {
         };
         self.mqtt.subject = subject;
         outcome
+    }
+
+    /// Checks a response topic before the session starts to relay responses to it.
+    fn check_response_topic(&mut self, slot: u32, subject: &[u8], response: &[u8], now_ns: u64) -> bool {
+        response.is_empty() || self.check_mqtt_rights(slot, Parts { subject, ..Parts::default() }, response, now_ns)
+    }
+
+    /// Checks the subjects that a message names. Its own subject is not yet mapped.
+    pub(super) fn check_mqtt_rights(&mut self, slot: u32, message: Parts<'_>, response: &[u8], now_ns: u64) -> bool {
+        let Some(conn) = self.conns.get(slot) else { return false };
+        let account_id = conn.admission.account;
+        let Some(account) = self.accounts.get(account_id) else { return false };
+        !needs_rights_check(conn, account, true) || self.check_rights(slot, account_id, message, response, now_ns)
+    }
+
+    /// Like `check_mqtt_rights`, for a message that the session publishes later.
+    pub(super) fn check_queued_rights(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        subject: &[u8],
+        response: &[u8],
+        now_ns: u64,
+    ) -> bool {
+        let headers = if publish.properties.is_empty() { Vec::new() } else { Block::live(publish, subject).finish() };
+        self.check_mqtt_rights(slot, Parts { subject, headers: &headers, payload: publish.payload }, response, now_ns)
     }
 
     /// Publishes a QoS 0 message as a NATS client would.
@@ -150,7 +178,9 @@ impl Engine {
             traffic.in_bytes += bytes;
         }
         self.conns.count_received(1, bytes);
+        let has_rights = self.check_queued_rights(slot, publish, &subject, &response, now_ns);
         let message = match self.accounts.map_subject(&mut self.rng, account, subject) {
+            _ if !has_rights => Err(reason::NOT_AUTHORIZED),
             None => Err(reason::SUCCESS),
             Some(subject) if !self.conns.check_publish(slot, &subject, now_ns) => Err(reason::NOT_AUTHORIZED),
             Some(subject) => {

@@ -85,6 +85,10 @@ impl Engine {
         let exporter = service.spec.exporter;
         let mut remote = Vec::new();
         service.write_remote_subject(message.subject, &mut remote);
+        if !self.check_imported_rights(message, requester.account, exporter, &remote) {
+            // The sender has been told why, so it must not also get "no responders".
+            return 1;
+        }
         let Some(remote) = self.accounts.map_subject(&mut self.rng, exporter, remote) else { return 0 };
         if !self.services.enter() {
             return 0;

@@ -160,6 +160,19 @@ impl Mappings {
         }
     }
 
+    /// Lists the subject that each weighted choice maps `subject` to. A random number counts as 0.
+    pub(crate) fn list_destinations(&self, subject: &[u8]) -> Vec<Vec<u8>> {
+        let mut destinations = Vec::new();
+        for choice in self.find(subject).map_or(&[][..], |mapping| &mapping.choices) {
+            let mut mapped = subject.to_vec();
+            if let Some(transform) = &choice.to {
+                transform.apply(subject, &mut |_| 0, &mut mapped);
+            }
+            destinations.push(mapped);
+        }
+        destinations
+    }
+
     #[inline]
     fn find(&self, subject: &[u8]) -> Option<&Mapping> {
         // The table treats wildcards in a published subject as literals, but a mapping's `*` must not match `>`.

@@ -30,6 +30,9 @@ pub const RESPONSES_MAX_DEFAULT: i64 = 1;
 /// Default lifetime of a response permission, in nanoseconds.
 pub const RESPONSES_EXPIRES_NS_DEFAULT: i64 = 120_000_000_000;
 
+/// The entries that the control plane adds to the deny lists of a leafnode connection between two JetStream domains.
+const DOMAIN_BOUNDARY: [&str; 3] = ["$JS.API.>", "$KV.>", "$OBJ.>"];
+
 /// The `allow_responses` limits. Negative values mean unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseSpec {
@@ -128,6 +131,23 @@ impl Permissions {
     #[inline]
     pub fn can_publish(&self, subject: &[u8]) -> bool {
         self.publish_allow.as_ref().is_none_or(|allow| allow.matches(subject)) && !self.denies_publish(subject)
+    }
+
+    /// Returns true if publishing to every subject of `filter` is allowed.
+    pub(crate) fn can_publish_all(&self, filter: &[u8], is_leafnode: bool) -> bool {
+        if !subject::has_wildcard(filter) {
+            return self.can_publish(filter);
+        }
+        // These entries say nothing about rights: the same subjects cross the link below the prefix of a domain.
+        let is_domain_boundary = |entry: &[u8]| {
+            is_leafnode && !filter.starts_with(b"$") && DOMAIN_BOUNDARY.iter().any(|each| each.as_bytes() == entry)
+        };
+        let denies = |filter: &[u8]| {
+            self.publish_deny.subjects().any(|entry| subject::overlap(entry, filter) && !is_domain_boundary(entry))
+        };
+        self.publish_filters().any(|allowed| subject::covers(allowed, filter))
+            && !denies(filter)
+            && !mqtt_original(filter).is_some_and(denies)
     }
 
     #[inline]

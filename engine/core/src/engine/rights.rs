@@ -1,0 +1,127 @@
+//! Refuses the messages that would have others publish where their sender may not.
+//! See `docs/design/identity.md#subjects-that-a-client-names`.
+
+use serde_json::json;
+
+use crate::accounts::Account;
+use crate::connections::Conn;
+use crate::engine::Engine;
+use crate::monitoring::Violation;
+use crate::mqtt::session::Parts;
+use crate::protocol::error_codes::ErrorCode;
+use crate::protocol::{ConnKind, GatewayReply, Message};
+use crate::rights::{Refusal, Sender};
+use crate::routing::Deferred;
+use crate::subjects::reserved::is_consumer_feedback;
+
+/// Returns false for a message that cannot name a subject beyond its sender's rights. `names_subjects` says that it has
+/// a reply subject or headers.
+#[inline]
+pub(super) fn needs_rights_check(conn: &Conn, account: &Account, names_subjects: bool) -> bool {
+    conn.admission.permissions.is_some() || (names_subjects && account.importers.is_some())
+}
+
+/// Splits the body of a message.
+pub(super) fn to_parts<'a>(subject: &'a [u8], header_bytes: Option<usize>, body: &'a [u8]) -> Parts<'a> {
+    let (headers, payload) = body.split_at(header_bytes.unwrap_or(0).min(body.len()));
+    Parts { subject, headers, payload }
+}
+
+impl Engine {
+    pub(super) fn sender(&self, slot: u32, account: u32) -> Option<Sender<'_>> {
+        let Self { conns, accounts, subs, stream_subjects, .. } = self;
+        Some(Sender { conns, accounts, subs, streams: stream_subjects, slot, conn: conns.get(slot)?, account })
+    }
+
+    /// Checks the subjects that a message from a client or a link names. Reports a refusal, and then returns false.
+    #[inline(never)]
+    pub(super) fn check_rights(
+        &mut self,
+        slot: u32,
+        account: u32,
+        message: Parts<'_>,
+        reply: &[u8],
+        now_ns: u64,
+    ) -> bool {
+        let Some(sender) = self.sender(slot, account) else { return false };
+        let Err(refusal) = sender.check_message(message, reply) else { return true };
+        self.report_refusal(slot, message.subject, &refusal);
+        self.answer_refusal(account, reply, &refusal, now_ns);
+        false
+    }
+
+    /// Like `check_rights`, for a request of the account `requester` that a service import takes to `remote`.
+    pub(super) fn check_imported_rights(
+        &mut self,
+        message: &Message<'_>,
+        requester: u32,
+        exporter: u32,
+        remote: &[u8],
+    ) -> bool {
+        let Some(sender) = self.sender(message.from, requester) else { return true };
+        let request = to_parts(remote, message.header_bytes, message.body);
+        let Err(refusal) = sender.check_import(exporter, request, !message.reply.is_empty()) else { return true };
+        self.report_refusal(message.from, message.subject, &refusal);
+        self.answer_refusal(message.account, message.reply, &refusal, message.now_ns);
+        false
+    }
+
+    /// Checks a message from a route or a gateway against the permissions of the route, and against the importers that
+    /// the first server may not have loaded.
+    #[inline(never)]
+    pub(super) fn check_routed_rights(&mut self, message: &Message<'_>) -> bool {
+        let Some((conn, account)) = self.conns.get(message.from).zip(self.accounts.get(message.account)) else {
+            return false;
+        };
+        let subject = GatewayReply::parse(message.subject).map_or(message.subject, |routed| routed.reply);
+        let scope = account.subject_scope(subject);
+        if scope.is_internal() {
+            return true;
+        }
+        if !conn.may_send(scope, subject) {
+            self.conns.report_violation(message.from, Violation::Publish, subject);
+            return false;
+        }
+        // The server of the consumer, or that of its leafnode, has chosen or checked an ack subject.
+        let is_trusted = conn.admission.permissions.is_none() && is_consumer_feedback(message.reply);
+        let parts = to_parts(subject, message.header_bytes, message.body);
+        is_trusted || self.check_rights(message.from, message.account, parts, message.reply, message.now_ns)
+    }
+
+    #[cold]
+    fn report_refusal(&mut self, slot: u32, own_subject: &[u8], refusal: &Refusal) {
+        let (kind, subject) = match refusal {
+            Refusal::Reply(subject) => (Violation::Reply, subject.as_slice()),
+            Refusal::Header(subject) | Refusal::Request { subject, .. } => (Violation::Publish, subject.as_slice()),
+            Refusal::InvalidJson(_) => return,
+        };
+        // A subject from a body can be of any length, and its protocol line could end the client's connection.
+        let subject = if subject.len() > self.conns.settings().control_line_max { own_subject } else { subject };
+        match self.conns.get(slot).map(|conn| conn.kind) {
+            Some(ConnKind::Client) => self.conns.reject_publish(slot, kind, subject),
+            // No `-ERR`: one client's message must not close a link that others share.
+            Some(link) if !link.is_in_node() => self.conns.report_violation(slot, kind, subject),
+            _ => {}
+        }
+    }
+
+    /// Sends the error response to a refused API request.
+    #[cold]
+    fn answer_refusal(&mut self, account: u32, reply: &[u8], refusal: &Refusal, now_ns: u64) {
+        let (code, err_code, description) = match refusal {
+            Refusal::Reply(_) | Refusal::Header(_) => return,
+            Refusal::InvalidJson(error) => (400, ErrorCode::InvalidJson, format!("invalid JSON: {error}")),
+            Refusal::Request { setting, subject } => {
+                let shown = String::from_utf8_lossy(subject.get(..256).unwrap_or(subject));
+                let description = format!("permissions violation: {setting} needs permission to publish to {shown:?}");
+                (403, ErrorCode::BadRequest, description)
+            }
+        };
+        if reply.is_empty() || is_consumer_feedback(reply) {
+            return;
+        }
+        let response = json!({"error": {"code": code, "err_code": err_code as u16, "description": description}});
+        let payload = response.to_string().into_bytes();
+        self.reads.deferred.push(Deferred::Publish { account, subject: reply.to_vec(), payload, now_ns });
+    }
+}
