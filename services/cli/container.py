@@ -145,22 +145,14 @@ def _load(flags: FlagOverrides) -> Options | None:
         return None  # the server reports it
 
 
-def _check_access(options: Options, *, token: str) -> None:
-    """Warn of an open server. Raise _StartError if a route could get around the token."""
+def _warn_of_access(options: Options, *, token: str) -> None:
+    """Warn of an open server, and of a token that has no effect."""
     if authenticates_clients(options):
         configured = options.fleet.client_token or options.authorization.token
         if token and not (configured and configured in token):  # the variable may have quotes around it
             _log("WRN", f"{TOKEN_VARIABLE} admits no client, because the server has been given other logins")
-        return
-    if not token:
+    elif not token:
         _log("WRN", "The server has no authentication: anyone who reaches its client port can connect")
-        return
-    for name, block in (("route", options.cluster), ("gateway", options.gateway)):
-        if block is not None and block.port and not block.user and block.tls is None:
-            raise _StartError(
-                f"{TOKEN_VARIABLE} is set, but any server could read all messages through the {name} port; "
-                "give that port a user and a password"
-            )
 
 
 def _prepare(options: Options | None) -> None:
@@ -175,7 +167,7 @@ def _prepare(options: Options | None) -> None:
         except ValueError as error:
             raise _StartError(f"Can't start JetStream: {error}") from None
     if options is not None:
-        _check_access(options, token=os.environ.get(TOKEN_VARIABLE, ""))
+        _warn_of_access(options, token=os.environ.get(TOKEN_VARIABLE, ""))
     if os.geteuid() == 0 and (name := os.environ.get(RUN_AS_VARIABLE)):
         try:
             user = pwd.getpwnam(name)

@@ -12,6 +12,8 @@ from services.shared.config.options.node import Options
 TOKEN_VARIABLE: Final = "NATS_TOKEN"
 USE_TOKEN_VARIABLE: Final = "NATSFLEET_USE_TOKEN"
 """The image sets this. Without it, `natsfleet server` takes no notice of the token, like nats-server."""
+_PUBLIC_ROUTE_PASSWORD: Final = "T0pS3cr3t"
+"""That of the official image, which deploy/configs/container.conf has too."""
 
 
 def require_token(options: Options, token: str) -> Options:
@@ -27,7 +29,22 @@ def require_token(options: Options, token: str) -> Options:
             f"{TOKEN_VARIABLE} is set, but the configuration admits clients without credentials; "
             "unset the variable, or remove no_auth_user and any authorization block without users"
         )
+    _check_server_ports(options)
     console = options.fleet.console
     if not is_loopback(options.http_host or options.host):
         console = replace(console, require_login=True)
     return replace(options, fleet=replace(options.fleet, client_token=token, console=console))
+
+
+def _check_server_ports(options: Options) -> None:
+    """Raise ValidationError if a server on another host could get around the token."""
+    from services.shared.role_link.console import is_loopback
+
+    for name, block in (("route", options.cluster), ("gateway", options.gateway)):
+        if block is None or not block.port or block.tls is not None or is_loopback(block.host or "0.0.0.0"):
+            continue
+        if not block.user or block.password == _PUBLIC_ROUTE_PASSWORD:
+            raise ValidationError(
+                f"{TOKEN_VARIABLE} is set, but any server could read all messages through the {name} port; "
+                "give that port a user and a password of its own"
+            )

@@ -5,6 +5,7 @@ import pytest
 from services.cli.default_token import require_token
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.authorization import AuthorizationOptions
+from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 
 
@@ -22,3 +23,11 @@ def test_other_logins_stay():
 def test_user_without_credentials_cannot_get_around_the_token():
     with pytest.raises(ValidationError, match="NATS_TOKEN is set"):
         require_token(Options(no_auth_user="guest"), "secret")
+
+
+@pytest.mark.parametrize("login", [{}, {"user": "ruser", "password": "T0pS3cr3t"}], ids=["none", "public"])
+def test_route_without_a_secret_cannot_get_around_the_token(login):
+    with pytest.raises(ValidationError, match="through the route port"):
+        require_token(Options(cluster=ClusterOptions(port=6222, **login)), "secret")
+    on_loopback = Options(cluster=ClusterOptions(host="127.0.0.1", port=6222, **login))
+    assert require_token(on_loopback, "secret").fleet.client_token == "secret"
