@@ -331,14 +331,43 @@ async def test_user_of_a_leafnode_names_no_dead_letter_stream_that_its_server_ca
         assert response["error"]["description"].endswith('"$JS.hub.API.STREAM.UPDATE.ORDERS"')
 
 
-@pytest.mark.parametrize("call", ["RESTORE", "IMPORT"])
-async def test_restore_needs_the_right_to_update_every_stream(servers, call):
-    subject = f"{API}.STREAM.{call}.NONE"
-    async with administration(servers):
-        response = await request_as(servers["n2"], user_with(subject), Attempt(subject, b"{}"))
-        assert response["error"]["description"].endswith(
-            'a restore needs permission to publish to "$JS.API.STREAM.UPDATE.*"'
-        )
+async def take_snapshot(admin, name):
+    """Return the request that restores a stream, and the chunks of its archive."""
+    inbox = f"_INBOX.{next(NAMES)}"
+    await admin.client.subscribe(inbox, sid=inbox)
+    started = await admin.api(f"STREAM.SNAPSHOT.{name}", deliver_subject=inbox)
+    chunks = []
+    while (message := await admin.client.expect_message()).payload:
+        chunks.append(message.payload)
+    return json.dumps({"config": started["config"], "state": started["state"]}).encode(), chunks
+
+
+@pytest.mark.parametrize(
+    ("server", "prefix", "api"), [("n2", "app", API), ("leaf", "app", HUB_API), ("n2", "guest", IMPORTED_API)]
+)
+@pytest.mark.parametrize(
+    ("settings", "is_refused"),
+    [({}, False), ({"deliver_subject": "orders.new"}, True), ({"metadata": {TARGET_KEY: "ORDERS"}}, True)],
+    ids=["pull", "push", "dead_letters"],
+)
+async def test_restore_brings_no_consumer_that_publishes(servers, server, prefix, api, settings, is_refused):
+    async with administration(servers) as (admin, _):
+        await admin.create_stream("NONE")
+        await admin.create_consumer("NONE", "restored", **settings)
+        request, chunks = await take_snapshot(admin, "NONE")
+        await admin.api("STREAM.DELETE.NONE")
+        user = user_with(f"{API}.STREAM.RESTORE.NONE").replace("app", prefix)
+        started = await request_as(servers[server], user, Attempt(f"{api}.STREAM.RESTORE.NONE", request))
+        for chunk in chunks:
+            await eventually(lambda chunk=chunk: is_taken(admin, started["deliver_subject"], chunk))
+        response = (await admin.request(started["deliver_subject"])).json()
+        await admin.try_api("STREAM.DELETE.NONE")
+        assert ("STREAM.UPDATE.*" in response.get("error", {}).get("description", "")) == is_refused, response
+        assert ("error" in response) == is_refused
+
+
+async def is_taken(admin, subject, chunk):
+    return b"503" not in (await admin.request(subject, chunk)).header
 
 
 @pytest.mark.parametrize("server", ["n1", "n2", "leaf"])

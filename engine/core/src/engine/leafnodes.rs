@@ -7,7 +7,7 @@
 //! them is closed; a denied message from a hub is only dropped. [Enrolled sites](super::sites) have stricter rules.
 
 use crate::cluster::LOOP_PREFIX;
-use crate::engine::rights::{needs_rights_check, to_parts};
+use crate::engine::rights::{needs_rights_check, to_parts, Verdict};
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
@@ -78,24 +78,32 @@ impl Engine {
     }
 
     /// Checks the subjects that a message names.
-    fn check_leafnode_rights(&mut self, slot: u32, p: &RoutedMessage<'_>, now_ns: u64) -> bool {
-        let Some(conn) = self.conns.get(slot) else { return false };
+    fn judge_leafnode_rights(&mut self, slot: u32, p: &RoutedMessage<'_>, now_ns: u64) -> Verdict {
+        let Some(conn) = self.conns.get(slot) else { return Verdict::Refused };
         let account_id = conn.admission.account;
-        let Some(account) = self.accounts.get(account_id) else { return false };
+        let Some(account) = self.accounts.get(account_id) else { return Verdict::Refused };
         // Not even a leafnode without restrictions may name an API subject, because it may not check its own clients.
         if !needs_rights_check(conn, account, !p.reply.is_empty() || p.header_bytes.is_some()) && !is_api(p.reply) {
-            return true;
+            return Verdict::Allowed;
         }
-        self.check_rights(slot, account_id, to_parts(p.subject, p.header_bytes, p.body), p.reply, now_ns)
+        self.judge_rights(slot, account_id, to_parts(p.subject, p.header_bytes, p.body), p.reply, now_ns)
     }
 
     /// Publishes a message received from a leafnode or hub.
     pub(super) fn publish_from_leafnode(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         self.count_from_leafnode(slot, p.body.len() as u64);
-        if self.check_leafnode_publish(slot, p.subject, now_ns) && self.check_leafnode_rights(slot, p, now_ns) {
-            self.deliver_from_leafnode(slot, p, false, buffer, now_ns);
-        } else if let Some(tracing) = &mut self.tracing {
-            tracing.record_denial(p.subject);
+        let is_permitted = self.check_leafnode_publish(slot, p.subject, now_ns);
+        let verdict = if is_permitted { self.judge_leafnode_rights(slot, p, now_ns) } else { Verdict::Refused };
+        match verdict {
+            Verdict::Allowed => self.deliver_from_leafnode(slot, p, false, buffer, now_ns),
+            Verdict::Confined(headers) => {
+                p.with_headers(&headers, |p| self.deliver_from_leafnode(slot, p, false, buffer, now_ns))
+            }
+            Verdict::Refused => {
+                if let Some(tracing) = &mut self.tracing {
+                    tracing.record_denial(p.subject);
+                }
+            }
         }
     }
 

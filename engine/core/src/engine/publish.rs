@@ -4,7 +4,7 @@
 //! precomputed frame prefix and the tail from the input.
 
 use crate::connections::is_reserved_reply;
-use crate::engine::rights::{needs_rights_check, to_parts};
+use crate::engine::rights::{needs_rights_check, to_parts, Verdict};
 use crate::engine::Engine;
 use crate::monitoring::{RefusalCause, Violation};
 use crate::mqtt::headers::{push_number, requested_qos, PLAIN};
@@ -55,9 +55,19 @@ impl Engine {
 
     #[inline(never)]
     fn publish_checked(&mut self, slot: u32, account: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
-        if self.check_rights(slot, account, to_parts(p.subject, p.header_bytes, p.body), p.reply, now_ns) {
-            self.publish_admitted(slot, p, buffer, now_ns);
+        let message = to_parts(p.subject, p.header_bytes, p.body);
+        match self.judge_rights(slot, account, message, p.reply, now_ns) {
+            Verdict::Allowed => self.publish_admitted(slot, p, buffer, now_ns),
+            Verdict::Confined(headers) => {
+                self.publish_confined(slot, Parts { headers: &headers, ..message }, p.reply, now_ns)
+            }
+            Verdict::Refused => {}
         }
+    }
+
+    #[cold]
+    fn publish_confined(&mut self, slot: u32, message: Parts<'_>, reply: &[u8], now_ns: u64) {
+        self.with_frame(message, reply, |engine, p| engine.publish_admitted(slot, p, &[], now_ns));
     }
 
     #[inline(always)]

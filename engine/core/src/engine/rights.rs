@@ -8,11 +8,24 @@ use crate::connections::Conn;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
 use crate::mqtt::session::Parts;
+use crate::protocol::confined_header::with_confined;
 use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::{ConnKind, GatewayReply, Message};
 use crate::rights::{Refusal, Sender};
 use crate::routing::Deferred;
 use crate::subjects::reserved::is_consumer_feedback;
+
+/// An error response shows this much of a subject.
+const SHOWN_BYTES_MAX: usize = 256;
+
+/// What becomes of a message that has been checked.
+pub(super) enum Verdict {
+    Allowed,
+    /// It is published with this header block.
+    Confined(Vec<u8>),
+    /// It is dropped, and its sender has been told.
+    Refused,
+}
 
 /// Returns false for a message that cannot name a subject beyond its sender's rights. `names_subjects` says that it has
 /// a reply subject or headers.
@@ -33,8 +46,31 @@ impl Engine {
         Some(Sender { conns, accounts, subs, streams: stream_subjects, slot, conn: conns.get(slot)?, account })
     }
 
-    /// Checks the subjects that a message from a client or a link names. Reports a refusal, and then returns false.
+    /// Checks the subjects that a message from a client or a link names, and reports a refusal.
     #[inline(never)]
+    pub(super) fn judge_rights(
+        &mut self,
+        slot: u32,
+        account: u32,
+        message: Parts<'_>,
+        reply: &[u8],
+        now_ns: u64,
+    ) -> Verdict {
+        let Some(sender) = self.sender(slot, account) else { return Verdict::Refused };
+        let Err(refusal) = sender.check_message(message, reply) else { return Verdict::Allowed };
+        if matches!(refusal, Refusal::Restore(_)) {
+            let headers = with_confined(message.headers);
+            // A leafnode would close its connection on a message that has outgrown the limit.
+            if (headers.len() + message.payload.len()) as u64 <= sender.conn.admission.payload_max {
+                return Verdict::Confined(headers);
+            }
+        }
+        self.report_refusal(slot, message.subject, &refusal);
+        self.answer_refusal(account, reply, &refusal, now_ns);
+        Verdict::Refused
+    }
+
+    /// Like `judge_rights`, for a message whose headers cannot change. Returns whether it may be published.
     pub(super) fn check_rights(
         &mut self,
         slot: u32,
@@ -50,20 +86,25 @@ impl Engine {
         false
     }
 
-    /// Like `check_rights`, for a request of the account `requester` that a service import takes to `remote`.
-    pub(super) fn check_imported_rights(
+    /// Like `judge_rights`, for a request of the account `requester` that a service import takes to `remote`.
+    pub(super) fn judge_import(
         &mut self,
         message: &Message<'_>,
         requester: u32,
         exporter: u32,
         remote: &[u8],
-    ) -> bool {
-        let Some(sender) = self.sender(message.from, requester) else { return true };
+    ) -> Verdict {
+        let Some(sender) = self.sender(message.from, requester) else { return Verdict::Allowed };
         let request = to_parts(remote, message.header_bytes, message.body);
-        let Err(refusal) = sender.check_import(exporter, request, !message.reply.is_empty()) else { return true };
-        self.report_refusal(message.from, message.subject, &refusal);
-        self.answer_refusal(message.account, message.reply, &refusal, message.now_ns);
-        false
+        match sender.check_import(exporter, request, !message.reply.is_empty()) {
+            Ok(()) => Verdict::Allowed,
+            Err(Refusal::Restore(_)) => Verdict::Confined(with_confined(request.headers)),
+            Err(refusal) => {
+                self.report_refusal(message.from, message.subject, &refusal);
+                self.answer_refusal(message.account, message.reply, &refusal, message.now_ns);
+                Verdict::Refused
+            }
+        }
     }
 
     /// Checks a message from a route or a gateway against the permissions of the route, and against the importers that
@@ -92,7 +133,9 @@ impl Engine {
     fn report_refusal(&mut self, slot: u32, own_subject: &[u8], refusal: &Refusal) {
         let (kind, subject) = match refusal {
             Refusal::Reply(subject) => (Violation::Reply, subject.as_slice()),
-            Refusal::Header(subject) | Refusal::Request { subject, .. } => (Violation::Publish, subject.as_slice()),
+            Refusal::Header(subject) | Refusal::Restore(subject) | Refusal::Request { subject, .. } => {
+                (Violation::Publish, subject.as_slice())
+            }
             Refusal::InvalidJson(_) => return,
         };
         // A subject from a body can be of any length, and its protocol line could end the client's connection.
@@ -111,11 +154,8 @@ impl Engine {
         let (code, err_code, description) = match refusal {
             Refusal::Reply(_) | Refusal::Header(_) => return,
             Refusal::InvalidJson(error) => (400, ErrorCode::InvalidJson, format!("invalid JSON: {error}")),
-            Refusal::Request { setting, subject } => {
-                let shown = String::from_utf8_lossy(subject.get(..256).unwrap_or(subject));
-                let description = format!("permissions violation: {setting} needs permission to publish to {shown:?}");
-                (403, ErrorCode::BadRequest, description)
-            }
+            Refusal::Request { setting, subject } => (403, ErrorCode::BadRequest, describe_denial(setting, subject)),
+            Refusal::Restore(subject) => (403, ErrorCode::BadRequest, describe_denial("this restore", subject)),
         };
         if reply.is_empty() || is_consumer_feedback(reply) {
             return;
@@ -124,4 +164,9 @@ impl Engine {
         let payload = response.to_string().into_bytes();
         self.reads.deferred.push(Deferred::Publish { account, subject: reply.to_vec(), payload, now_ns });
     }
+}
+
+fn describe_denial(setting: &str, subject: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(subject.get(..SHOWN_BYTES_MAX).unwrap_or(subject));
+    format!("permissions violation: {setting} needs permission to publish to {shown:?}")
 }

@@ -18,8 +18,10 @@ const DEAD_LETTER_KEY: &str = "natsfleet.dead_letter.stream";
 /// Lists the demands of a request. `request` is its subject without the API prefix.
 pub(super) fn list_api_demands(request: &[u8], payload: &[u8]) -> Result<Vec<Demand>, Error> {
     let is = |start: &str| request.starts_with(start.as_bytes());
-    let add_demands = if is("STREAM.RESTORE.") || is("STREAM.IMPORT.") {
+    let add_demands = if is("STREAM.IMPORT.") || is("STREAM.PLAN") {
         return Ok(vec![Demand::Restore]);
+    } else if is("STREAM.RESTORE.") {
+        add_restore
     } else if is("CONSUMER.CREATE.") || is("CONSUMER.DURABLE.CREATE.") {
         add_consumer
     } else if is("STREAM.CREATE.") || is("STREAM.UPDATE.") {
@@ -36,6 +38,15 @@ pub(super) fn list_api_demands(request: &[u8], payload: &[u8]) -> Result<Vec<Dem
         add_demands(&body.unwrap_or_default(), &mut demands)?;
     }
     Ok(demands)
+}
+
+fn add_restore(body: &Object<'_>, demands: &mut Vec<Demand>) -> Result<(), Error> {
+    for config in body.get::<Object<'_>>("config")? {
+        add_stream(&config, demands)?;
+    }
+    // This comes last, because a request that fails only this demand is still published.
+    demands.push(Demand::Restore);
+    Ok(())
 }
 
 fn add_consumer(body: &Object<'_>, demands: &mut Vec<Demand>) -> Result<(), Error> {

@@ -25,6 +25,8 @@ pub(crate) enum Refusal {
     Header(Vec<u8>),
     /// The `setting` of an API request needs the permission to publish to `subject`.
     Request { setting: &'static str, subject: Vec<u8> },
+    /// The sender may not publish to this subject, so its restore must be [confined](crate::protocol::confined_header).
+    Restore(Vec<u8>),
     /// The body of an API request cannot be checked.
     InvalidJson(serde_json::Error),
 }
@@ -163,7 +165,10 @@ impl Sender<'_> {
                 Demand::Republish(filter) => ("republish", self.find_denied_output(account, filter)),
                 Demand::DeadLetters(name) => ("the dead letter stream", self.find_denied_input(account, prefix, &name)),
                 Demand::AskOrigin(to) => ("the external API", Some(to).filter(|to| !self.may_ask(account, to))),
-                Demand::Restore => ("a restore", self.find_denied_update(account, prefix, b"*")),
+                Demand::Restore => match self.find_denied_update(account, prefix, b"*") {
+                    Some(update) => return Err(Refusal::Restore(update)),
+                    None => continue,
+                },
                 Demand::Respond(_) | Demand::Schedule(_) | Demand::RollUpAll => continue,
             };
             if let Some(subject) = missing {

@@ -8,6 +8,7 @@ from typing import IO
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request, parse_client
 from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
@@ -129,7 +130,7 @@ class BackupHandlers:
         async def on_received(spool: IO[bytes], final_reply: bytes) -> bytes:
             try:
                 stream = await self._create_stream(account, config, now=request.now, reply=request.reply, purges=purges)
-                await self._fill_stream(account, stream, spool, state=params.state, now=request.now, reply=final_reply)
+                await self._fill_stream(request, stream, spool, state=params.state, reply=final_reply)
                 info = await self._assigner.finish_create(account, stream, now=request.now, is_restored=True)
             except ApiError as error:
                 return encode_typed("stream_create", Failure(error.info))
@@ -164,13 +165,13 @@ class BackupHandlers:
         return stream
 
     async def _fill_stream(
-        self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str, reply: bytes
+        self, request: Request, stream: Stream, spool: IO[bytes], *, state: object, reply: bytes
     ) -> None:
         """Restore a backup for the client that waits on `reply`. On failure, delete the stream and raise ApiError."""
-        is_loaded = False
+        account, is_loaded = request.account, False
         try:
             await self._rpc.announce_restore(RestoreNotice(stream.group, reply.decode(errors="replace")))
-            await self._load_backup(account, stream, spool, state=state, now=now)
+            await self._load_backup(request, stream, spool, state=state)
             is_loaded = True
             await self._assigner.finish_restore(account, stream)
         except ApiError as cause:
@@ -186,10 +187,9 @@ class BackupHandlers:
         finally:
             self._assigner.restoring.discard(stream.group)
 
-    async def _load_backup(
-        self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str
-    ) -> None:
+    async def _load_backup(self, request: Request, stream: Stream, spool: IO[bytes], *, state: object) -> None:
         """Send the messages and consumers of a backup to the stream's leader."""
+        account = request.account
         config, used, loaded_bytes = stream.config, await self._fetch_usage(account), 0
 
         async def store(entries: bytes) -> None:
@@ -213,7 +213,9 @@ class BackupHandlers:
         self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
         configs = dict[str, ConsumerConfig]()
         await for_each_batch(list(backup.consumers.items()), lambda batch: configs.update(decode_configs(batch)))
-        for phase in plan_restore(backup.consumers, configs, config, now=now):
+        for consumer in configs.values():
+            check_restored_consumer(request, consumer)
+        for phase in plan_restore(backup.consumers, configs, config, now=request.now):
             await self._rpc.call_side_by_side(stream.group, (map(messages.RestoreConsumer, steps) for steps in phase))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
 from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Empty
@@ -79,6 +80,7 @@ class ImportHandler:
             config = normalize_restored(decode(encoded, ConsumerConfig, strict=False), name, final.name)
             check_consumer_format(self._machine, config)
             request.read_scope.check_consumer(config, final)
+            check_restored_consumer(request, config)
         except ApiError as error:
             raise ApiError(error.err_code, f"consumer {quote(name)}: {error}", code=error.code) from None
         if (existing := stream.consumers.get(name)) is not None:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
 from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
 from services.jetstream_node.api.handlers.rehearsal import Rehearsal
 from services.jetstream_node.api.handlers.request import Request
@@ -82,6 +83,7 @@ class PlanHandler:
                     check_consumer_format(self._machine, config)
                 if (stream := request.account.find_stream(each.stream)) is not None:
                     request.read_scope.check_consumer(config, stream.config)
+                check_restored_consumer(request, config)
             except ApiError as error:
                 plan.consumer_errors.setdefault(each.stream, f"consumer {quote(each.name)}: {error}")
 

@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use crate::engine::rights::Verdict;
 use crate::engine::Engine;
 use crate::imports::{push_batch_reply, push_request_info};
 use crate::imports::{
     request_info_json, sample_request, with_request_info, Imports, LatencySample, Outcome, PendingResponse,
-    RequestInfo, ResponseId, ResponseType, ServiceImportSpec,
+    RequestInfo, ResponseId, ResponseType, ServiceImport, ServiceImportSpec,
 };
 use crate::monitoring::{Event, Responder};
 use crate::protocol::client::Publish;
@@ -85,10 +86,26 @@ impl Engine {
         let exporter = service.spec.exporter;
         let mut remote = Vec::new();
         service.write_remote_subject(message.subject, &mut remote);
-        if !self.check_imported_rights(message, requester.account, exporter, &remote) {
+        match self.judge_import(message, requester.account, exporter, &remote) {
+            Verdict::Allowed => self.export_request(message, imports, (service, remote), requester, via),
+            Verdict::Confined(headers) => message.with_headers(&headers, |message| {
+                self.export_request(message, imports, (service, remote), requester, via)
+            }),
             // The sender has been told why, so it must not also get "no responders".
-            return 1;
+            Verdict::Refused => 1,
         }
+    }
+
+    /// Publishes a request on the subject `remote` of the account that exports `service`.
+    fn export_request(
+        &mut self,
+        message: &Message<'_>,
+        imports: &Imports,
+        (service, remote): (&ServiceImport, Vec<u8>),
+        requester: Requester,
+        via: Option<u32>,
+    ) -> u64 {
+        let exporter = service.spec.exporter;
         let Some(remote) = self.accounts.map_subject(&mut self.rng, exporter, remote) else { return 0 };
         if !self.services.enter() {
             return 0;

@@ -1,0 +1,33 @@
+"""Refuses the restored consumers that would publish for a user who may not write to every stream.
+
+A router checks the subjects in other requests, but cannot see into an archive, so it marks the request instead.
+See `docs/design/identity.md#subjects-that-a-client-names`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.schema.config import ConsumerConfig
+from services.jetstream_node.schema.errors import ApiError
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import TARGET_KEY
+
+_HEADER: Final = b"\r\nNatsfleet-Confined: "
+_INBOX_PREFIX: Final = "_INBOX"
+_FORBIDDEN: Final = 403
+
+
+def check_restored_consumer(request: Request, config: ConsumerConfig) -> None:
+    """Raise ApiError if the sender of a restore may not create this consumer."""
+    if _HEADER not in request.headers:
+        return
+    if TARGET_KEY in config.metadata:
+        setting = "dead letters"
+    elif config.deliver_subject and not config.deliver_subject.startswith(_INBOX_PREFIX):
+        setting = "a deliver subject that is no inbox"
+    else:
+        return
+    cause = f'restoring a consumer with {setting} needs permission to publish to "$JS.API.STREAM.UPDATE.*"'
+    raise ApiError(ErrorCode.BAD_REQUEST, f"permissions violation: {cause}", code=_FORBIDDEN)
