@@ -7,6 +7,7 @@ use std::sync::Arc;
 use natsfleet_core::connections::SubCursor;
 use natsfleet_core::engine::{Engine, LocalServer};
 use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::line_text::is_argument;
 use natsfleet_driver::{EventLoop, Forwarder, Layers, WsSession};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -393,10 +394,13 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.unsubscribe_internal(tag));
     }
 
-    /// Publishes messages, with one wake-up of the thread.
+    /// Publishes messages, with one wake-up of the thread. One whose subject would break its protocol line is dropped.
     fn publish(&self, messages: In<Vec<Message>>) {
         self.forwarder.submit(move |event_loop| {
             for Message { account, subject, payload, reply, headers } in messages.0 {
+                if !is_argument(&subject) || !is_argument(&reply) {
+                    continue;
+                }
                 let (header_bytes, now_ns) = (headers.len(), event_loop.now_ns());
                 let body = if headers.is_empty() { payload } else { [headers, payload].concat() };
                 event_loop.engine().publish_internal(account, &subject, &reply, header_bytes, &body, now_ns);
@@ -406,7 +410,9 @@ impl ForwardingEngine {
 
     /// Publishes a message that follows the account's service imports.
     fn publish_report(&self, account: u32, subject: Vec<u8>, body: Vec<u8>) {
-        self.submit(move |engine, now_ns| engine.publish_report(account, &subject, &body, now_ns));
+        if is_argument(&subject) {
+            self.submit(move |engine, now_ns| engine.publish_report(account, &subject, &body, now_ns));
+        }
     }
 
     /// While `hold` is set, commands are queued without waking the forwarding thread.

@@ -179,6 +179,12 @@ impl StreamWorker {
         self.submit(py, move |engine, _| engine.watch_interest(account, subject.as_bytes(), non_empty(&queue), watch));
     }
 
+    /// Sets whether a stream that has subscribed to its subjects answers the publishes that do not fit into its queue.
+    #[pyo3(signature = (group, *, sends_acks))]
+    fn set_stream_acks(&self, py: Python<'_>, group: u32, sends_acks: bool) {
+        self.submit(py, move |engine, _| engine.set_stream_acks(group, sends_acks));
+    }
+
     /// Cancels an interest watch.
     fn unwatch_interest(&self, py: Python<'_>, watch: u64) {
         self.submit(py, move |engine, _| engine.unwatch_interest(watch));

@@ -33,6 +33,7 @@ from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.lines import encode_headers, escape
 from services.shared.wire.times import rfc3339
 
 TIMEOUT_S: Final = 5.0
@@ -164,7 +165,7 @@ class BackupTransfers:
             return "no flow response"
         except Exception as failure:
             error = as_api_error(failure, self._log, "a backup")
-            self._publisher.publish(account, deliver, headers=f"NATS/1.0 500 {error}\r\n\r\n".encode())
+            self._publisher.publish(account, deliver, headers=encode_headers({}, status=escape(f"500 {error}")))
             return str(error)
         finally:
             del self._active[token]

@@ -19,6 +19,7 @@ ACK_WAIT_NS: Final = 30 * SECOND_NS
 DEFAULT_MAX_ACK_PENDING: Final = 1000
 DEFAULT_MAX_WAITING: Final = 512
 EPHEMERAL_INACTIVE_NS: Final = 5 * SECOND_NS
+FLOW_ACK_HEARTBEAT_MAX_NS: Final = 60 * SECOND_NS
 PIN_TIMEOUT_NS: Final = 120 * SECOND_NS
 _MINIMUMS: Final = {
     "max_deliver": -1,
@@ -64,8 +65,14 @@ def apply_defaults(
     if config.priority_timeout == 0 and config.priority_policy == "pinned_client":
         config = replace(config, priority_timeout=PIN_TIMEOUT_NS)
     if config.ack_policy == "flow_control" and not pedantic:
-        config = replace(config, flow_control=True, idle_heartbeat=SECOND_NS)
+        heartbeat_ns = config.idle_heartbeat if is_flow_ack_heartbeat(config.idle_heartbeat) else SECOND_NS
+        config = replace(config, flow_control=True, idle_heartbeat=heartbeat_ns)
     return config
+
+
+def is_flow_ack_heartbeat(interval_ns: int) -> bool:
+    """Return whether a consumer with the `flow_control` ack policy may have this heartbeat."""
+    return SECOND_NS <= interval_ns <= FLOW_ACK_HEARTBEAT_MAX_NS
 
 
 def _iter_adjustments(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamLimits) -> Iterator[_Adjustment]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from services.jetstream_node.consumers.defaults import SECOND_NS
 from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.streams.registry import Stream
 
@@ -25,6 +26,7 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
             direct=False,
             ack_policy="flow_control",
             ack_wait=0,
+            idle_heartbeat=SECOND_NS,
             max_deliver=0,
             inactive_threshold=0,
             num_replicas=0,  # earlier releases ask for 1, which a replicated origin does not allow
@@ -39,6 +41,7 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
         opt_start_seq=existing.config.opt_start_seq,
         opt_start_time=existing.config.opt_start_time,
         mem_storage=existing.config.mem_storage if is_internal else config.mem_storage,
+        idle_heartbeat=existing.config.idle_heartbeat if is_internal else config.idle_heartbeat,
     )
 
 

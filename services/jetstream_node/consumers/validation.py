@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.consumers.defaults import SECOND_NS, apply_defaults, apply_ephemeral_default
+from services.jetstream_node.consumers.defaults import apply_defaults, apply_ephemeral_default, is_flow_ack_heartbeat
 from services.jetstream_node.consumers.filters import get_filters, has_redundant_filter
 from services.jetstream_node.consumers.metadata import check_order_key, check_order_update, parse_target
 from services.jetstream_node.schema.config import (
@@ -22,6 +22,7 @@ from services.jetstream_node.schema.config import (
     with_api_level,
 )
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
+from services.jetstream_node.schema.text_fields import check_text_fields
 from services.jetstream_node.streams.subjects import is_too_long
 from services.jetstream_node.streams.validation import REPLICAS_MAX
 from services.shared.config.options.jetstream import JetStreamLimits
@@ -58,6 +59,19 @@ def normalize_config(
 
     `existing` is the configuration of the consumer with this name, if there is one.
     """
+    config = _normalize(config, stream=stream, limits=limits, pedantic=pedantic, existing=existing)
+    check_text_fields(config)
+    return config
+
+
+def _normalize(
+    config: ConsumerConfig,
+    *,
+    stream: StreamConfig,
+    limits: JetStreamLimits,
+    pedantic: bool,
+    existing: ConsumerConfig | None,
+) -> ConsumerConfig:
     if existing is not None:
         # Only `CONSUMER.PAUSE` can change `pause_until`.
         config = replace(config, pause_until=existing.pause_until)
@@ -110,8 +124,8 @@ def _check_flow_control(config: ConsumerConfig) -> None:
         raise ApiError(ErrorCode.FLOW_ACK_NEEDS_PUSH)
     if not config.flow_control:
         raise ApiError(ErrorCode.FLOW_ACK_NEEDS_FLOW_CONTROL)
-    if config.idle_heartbeat != SECOND_NS:
-        raise invalid_stream("flow control ack policy heartbeat needs to be 1s")
+    if not is_flow_ack_heartbeat(config.idle_heartbeat):
+        raise invalid_stream("flow control ack policy heartbeat needs to be between 1s and 1m0s")
     if config.max_ack_pending < 0:
         raise ApiError(ErrorCode.FLOW_ACK_NEEDS_MAX_PENDING)
     if config.ack_wait or config.backoff:
@@ -311,14 +325,14 @@ def normalize_restored(config: ConsumerConfig, name: str, stream: str) -> Consum
     """Check what must hold for any consumer, or raise ApiError.
 
     Limits, the stream's subjects and the dead letter stream may all have changed since the consumer was created, so
-    the rules that depend on them do not apply.
+    the rules that depend on them do not apply. Text that an earlier release or nats-server has accepted stays.
     """
     if not name or config.durable_name not in ("", name):
         raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
     config = replace(config, name=name)
     check_order_key(config)
     parse_target(config, origin=stream)
-    normalized = normalize_config(config, stream=_ANY_STREAM, limits=_NO_LIMITS, existing=config)
+    normalized = _normalize(config, stream=_ANY_STREAM, limits=_NO_LIMITS, pedantic=False, existing=config)
     # These two can differ from what a second normalization makes of them.
     level = max(normalized.metadata[REQUIRED_LEVEL], "1" if config.metadata.get(REQUIRED_LEVEL) == "1" else "0")
     max_ack_pending = config.max_ack_pending or normalized.max_ack_pending

@@ -145,6 +145,8 @@ class StreamLifecycle:
     def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
         self._hold_output()
         self._store.subscribe(list(stream_subscriptions))
+        if stream.config.no_ack:
+            self._store.set_stream_acks(stream.group, sends_acks=False)
         self._source_links.start(account, stream)
 
     def _subscribe_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:
@@ -242,6 +244,7 @@ class StreamLifecycle:
             return
         self._store.unsubscribe(list(before - after))
         self._store.subscribe(list(after - before))
+        self._store.set_stream_acks(group, sends_acks=not stream.config.no_ack)
         self._source_links.start(account, stream)
 
     # Consumers.

@@ -69,6 +69,8 @@ class SourceInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     filter_subject: str = ""
     subject_transforms: list[TransformInfo] = []
     error: ErrorInfo | None = None
+    idle_heartbeat: int = 0
+    """That of the origin's consumer, if it is above ten seconds. nats-server has no such field."""
 
 
 class Origins(Struct, frozen=True):

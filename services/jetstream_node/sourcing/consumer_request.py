@@ -65,7 +65,7 @@ def _list_filters(source: StreamSource) -> list[str]:
 
 
 def choose_heartbeat_ns(source: StreamSource) -> int:
-    """Return the interval to ask for. An origin sets that of a consumer that takes acks to one second."""
+    """Return the interval to ask for. An origin may set that of a consumer that takes acks to one second."""
     return DOMAIN_HEARTBEAT_NS if _DOMAIN_API.fullmatch(source.external.api) else SECOND_NS
 
 

@@ -20,6 +20,7 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.lines import encode_headers, escape
 
 _DIFFERS_FROM: Final = "differs from "
 UNKNOWN: Final = "unknown"
@@ -73,7 +74,7 @@ def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> No
 
 def build_identity_header(expected: str) -> bytes:
     """Build the headers of a create or reset request for a sourcing consumer."""
-    return f"NATS/1.0\r\n{_HEADER}: {expected or UNKNOWN}\r\n\r\n".encode()
+    return encode_headers({_HEADER: escape(expected) or UNKNOWN})
 
 
 def build_identity_response_header(stream: Stream) -> bytes:

@@ -17,7 +17,7 @@ from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
-from services.jetstream_node.sourcing.consumer_request import format_opening_subject
+from services.jetstream_node.sourcing.consumer_request import DOMAIN_HEARTBEAT_NS, format_opening_subject
 from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
 from services.jetstream_node.sourcing.presence import Presence
@@ -110,6 +110,7 @@ class Link:
         self._error: ErrorInfo | None = None
         self._logged = ""
         self._stall_timeout_s = STALL_TIMEOUT_S
+        self._heartbeat_ns = 0
         self._difference: ApiError | None = None
         self._change: HistoryChange | None = None
         self._left_at: dict[str, int] = {}
@@ -179,6 +180,8 @@ class Link:
         # The first heartbeat after an outage may be seconds away.
         if (since_ns := (trio.current_time() - self._reached_s) * _SECOND_NS) < info.active:
             info = replace(info, active=int(since_ns))
+        if self._heartbeat_ns > DOMAIN_HEARTBEAT_NS:
+            info = replace(info, idle_heartbeat=self._heartbeat_ns)
         # nats-server reports a mirror's filter once it has asked for the consumer.
         has_filter = not self.origin.is_mirror or info.error is not None or self.connected.is_set()
         return info if has_filter else replace(info, filter_subject="")
@@ -342,6 +345,7 @@ class Link:
         self._store.subscribe(subscriptions)
         try:
             self._error = None
+            self._heartbeat_ns = round(consumer.heartbeat_s * _SECOND_NS)
             self.connected.set()
             idle_s, timeout_s, has_delivered = 0.0, consumer.heartbeat_s + self._stall_timeout_s, False
             while True:

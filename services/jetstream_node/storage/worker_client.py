@@ -316,6 +316,10 @@ class WorkerClient:
         """Remove subscriptions."""
         self._worker.unsubscribe(subscriptions)
 
+    def set_stream_acks(self, group: int, *, sends_acks: bool) -> None:
+        """Set whether a stream answers the publishes that do not fit into its queue. Call it after `subscribe`."""
+        self._worker.set_stream_acks(group, sends_acks=sends_acks)
+
     def watch(self, account: int, subject: str, queue: str, watch: int) -> None:
         """Start watching a subject for subscribers."""
         self._worker.watch_interest(account, subject, queue, watch)

@@ -17,6 +17,7 @@ from services.jetstream_node.schema.config import (
     with_api_level,
 )
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
+from services.jetstream_node.schema.text_fields import check_text_fields
 from services.jetstream_node.streams.guarantees import check_guarantees
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.source_validation import (
@@ -55,6 +56,14 @@ def normalize_config(
     A `pedantic` request is rejected where a value would be adjusted. The order of the checks decides which error a
     client sees, and is that of nats-server. Without an `account`, its limits and other streams are not considered.
     """
+    config = _normalize(config, limits=limits, pedantic=pedantic, account=account)
+    check_text_fields(config)
+    return config
+
+
+def _normalize(
+    config: StreamConfig, *, limits: JetStreamLimits, pedantic: bool, account: Account | None
+) -> StreamConfig:
     _check_strings(config)
     config = _normalize_replicas(config)
     for name in _LIMIT_FIELDS:
@@ -91,6 +100,7 @@ def normalize_restored(config: StreamConfig, *, limits: JetStreamLimits, current
     """Like `normalize_config`, for a stream that has existed before. `current` is the one that has its name now.
 
     Sealing and delete markers change a configuration after its checks, so the checks run without those changes.
+    Text that an earlier release or nats-server has accepted stays; the engine escapes it in headers.
     """
     marker = config.metadata.get(STAGED_KEY)
     if len(marker or "") > MARKER_CHARS_MAX:
@@ -100,7 +110,8 @@ def normalize_restored(config: StreamConfig, *, limits: JetStreamLimits, current
         config = replace(config, discard="old")
     if config.subject_delete_marker_ttl:
         config = replace(config, allow_msg_ttl=False)
-    config = _apply_seal(encode_sources(normalize_config(config, limits=limits), current))
+    config = _normalize(config, limits=limits, pedantic=False, account=None)
+    config = _apply_seal(encode_sources(config, current))
     return config if marker is None else add_marker(config, marker)
 
 

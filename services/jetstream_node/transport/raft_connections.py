@@ -25,6 +25,7 @@ from services.shared.system.reports import RaftConnection
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.lines import encode_operation
 
 PING_INTERVAL_NS: Final = 1_000_000_000
 PINGS_MAX: Final = 2
@@ -90,7 +91,7 @@ class RaftConnections:
                 ping_interval_ns=PING_INTERVAL_NS,
                 timeouts=TimeoutOverrides(ping_max=PINGS_MAX),
             )
-            greeting = f"RS+ {RAFT_ROLE} {subject}\r\n".encode()
+            greeting = encode_operation("RS+", RAFT_ROLE, subject)
             self._engine.adopt(fd, admission, initial_output=greeting, received=layers.received, tls=layers.tls)
             self._log.info(f"JetStream: Raft connection to {peer.server_name} created")
             with trio.CancelScope() as scope:

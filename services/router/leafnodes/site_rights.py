@@ -28,6 +28,7 @@ from services.shared.wire import edge as subjects
 from services.shared.wire import errors
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.lines import encode_operation
 from services.shared.wire.quote import quote
 
 SUBSCRIPTIONS_MAX: Final = 10_000
@@ -164,4 +165,5 @@ def build_announced_permissions(site: str, granted: Permissions) -> Permissions:
 
 def encode_fixed_interest(site: str) -> bytes:
     """Return the interest that no subscription at the hub stands for."""
-    return f"LS+ {subjects.format_hub_reply_prefix(site)}.>\r\nLS+ {subjects.MIRROR_API}.CONSUMER.CREATE.>\r\n".encode()
+    replies = encode_operation("LS+", f"{subjects.format_hub_reply_prefix(site)}.>")
+    return replies + encode_operation("LS+", f"{subjects.MIRROR_API}.CONSUMER.CREATE.>")

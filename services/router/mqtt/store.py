@@ -12,6 +12,7 @@ from services.router.jetstream.client import RejectedError
 from services.router.jetstream.records import CONFLICTS, PubAck, RecordReader
 from services.router.mqtt.client import Client, ConflictError
 from services.router.mqtt.streams import SESSIONS
+from services.shared.wire.lines import encode_line
 
 STATE: Final = "state."
 SUBSCRIPTIONS: Final = "subscriptions."
@@ -68,7 +69,7 @@ class SessionStore(RecordReader):
 
     def _fence_lines(self, fence: Fence) -> bytes:
         name = "Nats-Expected-Last-Subject-Sequence"
-        return f"{name}:{fence.seq}\r\n{name}-Subject:{self.prefix}{STATE}{fence.key}\r\n".encode()
+        return encode_line(f"{name}:{fence.seq}") + encode_line(f"{name}-Subject:{self.prefix}{STATE}{fence.key}")
 
     async def _write(self, name: str, payload: bytes, lines: bytes) -> int:
         self.check_size(payload)

@@ -17,6 +17,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.urls import parse_leaf_url, redact_url, split_host_port
 from services.shared.config.value_validation import check_values
 from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.wire.lines import is_line_text
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
 
 _PORT_MAX: Final = 65_535
+_RESERVED_DOMAINS: Final = ("ACK", "FC", "SNAPSHOT", "EVENT")
+"""The API subjects of these domains could not be told from other subjects below `$JS`."""
 _FORBIDDEN_HEADERS: Final = frozenset(("host", "content-length", "connection", "upgrade", "nats-no-masking"))
 _NOT_IN_DOMAINS: Final = re.compile(r"[.*>\s]")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -74,6 +77,8 @@ def validate_options(options: Options) -> None:
         _check_default_domain(options, declared.get(account), account=account, domain=domain)
     if _NOT_IN_DOMAINS.search(options.js_domain.name):
         raise ValidationError("invalid domain name: may not contain ., * or >")
+    if options.js_domain.name in _RESERVED_DOMAINS:
+        raise ValidationError(f"invalid domain name: {quote(options.js_domain.name)} is reserved")
     if (hint := options.js_domain.extension_hint) not in ("", "will_extend", "no_extend"):
         raise ValidationError(f"expected 'no_extend' or 'will_extend' for string value, got '{hint}'")
     if options.jetstream is not None:
@@ -117,7 +122,7 @@ def _check_default_domain(options: Options, declared: AccountOptions | None, *, 
         raise ValidationError(f"default_js_domain contains account name {name} with enabled JetStream")
     if account == (options.system_account or "$SYS"):
         raise ValidationError(f"system account {name} can not be in default_js_domain")
-    if _NOT_IN_DOMAINS.search(domain):
+    if _NOT_IN_DOMAINS.search(domain) or domain in _RESERVED_DOMAINS:
         raise ValidationError(f"default_js_domain contains account {name} with invalid domain name {quote(domain)}")
 
 
@@ -236,6 +241,8 @@ def _check_mqtt(mqtt: MqttOptions, options: Options) -> None:
         raise ValidationError("mqtt requires JetStream to be enabled if running in standalone mode")
     if _NOT_IN_DOMAINS.search(mqtt.js_domain):
         raise ValidationError("mqtt js_domain: invalid domain name: may not contain ., * or >")
+    if mqtt.js_domain in _RESERVED_DOMAINS:
+        raise ValidationError(f"mqtt js_domain: invalid domain name: {quote(mqtt.js_domain)} is reserved")
 
 
 def _check_websocket(websocket: WebsocketOptions, options: Options) -> None:
@@ -415,7 +422,7 @@ def _check_header(header: str, value: str) -> None:
     # nats-server sends headers unchecked, including embedded line breaks.
     if not _HEADER_NAME.fullmatch(header):
         raise ValidationError(f"websocket: invalid header {quote(header)}, not a valid HTTP header name")
-    if not {"\r", "\n", "\0"}.isdisjoint(value):
+    if not is_line_text(value):
         raise ValidationError(
             f"websocket: invalid value {quote(value)} of header {quote(header)}, must be a single line"
         )

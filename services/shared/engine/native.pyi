@@ -253,7 +253,7 @@ class ForwardingEngine:
     def unsubscribe(self, tag: int) -> None:
         """Removes an internal subscription."""
     def publish(self, messages: Sequence[Message]) -> None:
-        """Publishes messages, with one wake-up of the thread."""
+        """Publishes messages, with one wake-up of the thread. One whose subject would break its protocol line is dropped."""
     def publish_report(self, account: int, subject: bytes, body: bytes) -> None:
         """Publishes a message that follows the account's service imports."""
     def hold_commands(self, hold: bool) -> None:
@@ -476,6 +476,8 @@ class StreamWorker:
         """Removes subscriptions. With `drain`, it withdraws their interest but accepts messages in flight."""
     def watch_interest(self, account: int, subject: str, queue: str, watch: int) -> None:
         """Reports the current interest in a subject, and later changes, to the stream that `watch` identifies."""
+    def set_stream_acks(self, group: int, *, sends_acks: bool) -> None:
+        """Sets whether a stream that has subscribed to its subjects answers the publishes that do not fit into its queue."""
     def unwatch_interest(self, watch: int) -> None:
         """Cancels an interest watch."""
     def set_meta_key(self, group_key: int) -> None:

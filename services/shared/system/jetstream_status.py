@@ -13,7 +13,7 @@ from services.shared.wire.times import ZERO_TIME
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 HEARTBEAT_TIMEOUT_NS: Final = 15_000_000_000
-"""An origin stream sends a heartbeat at least every 10 s; after this long without one it counts as disconnected."""
+"""By default an origin sends a heartbeat at least every 10 s; after this long without one it counts as disconnected."""
 STREAM_ENDPOINTS: Final = ("JSZ", "HEALTHZ", "RAFTZ")
 
 
@@ -32,6 +32,7 @@ class Source(msgspec.Struct, frozen=True):
     name: str
     lag: int = 0
     active: int = -1
+    idle_heartbeat: int = 0
     external: _External = _External()
     error: _Error = _Error()
 
@@ -43,9 +44,8 @@ class Source(msgspec.Struct, frozen=True):
     @property
     def problem(self) -> str:
         """The error description, or an empty string while the origin is connected."""
-        return self.error.description or (
-            "" if 0 <= self.active < HEARTBEAT_TIMEOUT_NS else "no heartbeat from the origin"
-        )
+        timeout_ns = max(HEARTBEAT_TIMEOUT_NS, self.idle_heartbeat * 3 // 2)
+        return self.error.description or ("" if 0 <= self.active < timeout_ns else "no heartbeat from the origin")
 
 
 class JszOptions(RequestOptions, frozen=True, kw_only=True):

@@ -102,6 +102,11 @@ impl Engine {
         self.router.watch_interest(&mut self.conns, &self.accounts, account, subject, queue, id)
     }
 
+    /// Sets whether a stream that has subscribed to its subjects answers the publishes that do not fit into its queue.
+    pub fn set_stream_acks(&mut self, group: u32, sends_acks: bool) {
+        self.router.set_stream_acks(group, sends_acks);
+    }
+
     /// Cancels a watch.
     pub fn unwatch_interest(&mut self, id: u64) {
         self.router.unwatch_interest(&mut self.conns, id)

@@ -4,6 +4,7 @@
 //! control plane formats and publishes the latency metric.
 
 use crate::protocol::header_fields;
+use crate::protocol::line_text::push_line;
 use crate::protocol::trace_headers::is_sampled;
 
 /// Maximum size of the tracing headers stored per request.
@@ -129,7 +130,7 @@ fn collect_headers(block: &[u8], include: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut lines = Vec::new();
     for (name, value) in header_fields(block).filter(|(name, _)| include(name)) {
         if lines.len() + name.len() + value.len() < HEADER_BYTES_MAX {
-            lines.extend_from_slice(&[name, b":", value, b"\r\n"].concat());
+            push_line(&mut lines, &[name, b":", value]);
         }
     }
     lines

@@ -10,6 +10,7 @@ use crate::mqtt::codec::properties::*;
 use crate::mqtt::codec::{is_text, Publish};
 use crate::mqtt::topic::push_topic;
 use crate::protocol::header_fields;
+use crate::protocol::line_text::push_line;
 use crate::protocol::publisher_header::is_stamp;
 
 /// The headers of a QoS 0 message without properties.
@@ -122,9 +123,7 @@ impl Block {
     }
 
     pub fn line(&mut self, name: &[u8], value: &[u8]) {
-        for part in [name, b":", value, b"\r\n"] {
-            self.0.extend_from_slice(part);
-        }
+        push_line(&mut self.0, &[name, b":", value]);
     }
 
     pub fn number(&mut self, name: &[u8], value: u64) {

@@ -252,6 +252,10 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits) -> Parsed<Frame<'a>> {
         Ok(found) => found,
         Err(outcome) => return outcome,
     };
+    // Client libraries and nats-server's routes split at a CR, and would read other arguments than this server.
+    if matches!(verb, Verb::Pub | Verb::Hpub | Verb::Sub) && memchr::memchr(b'\r', line).is_some() {
+        return Parsed::Error(ParseError::Arguments);
+    }
     let frame = match verb {
         Verb::Pub => return parse_publish::<3>(input, line, after, false, limits),
         Verb::Hpub => return parse_publish::<4>(input, line, after, true, limits),
@@ -292,8 +296,8 @@ pub(super) struct CanonicalMessage<'a> {
 #[inline(always)]
 pub(super) fn parse_canonical<'a>(input: &'a [u8], args_at: usize, limits: &Limits) -> Option<CanonicalMessage<'a>> {
     let rest = input.get(args_at..)?;
-    let newline = memchr::memchr(b'\n', rest)?;
-    let line = rest.get(..newline)?.strip_suffix(b"\r")?;
+    let newline = memchr::memchr2(b'\r', b'\n', rest)? + 1;
+    let line = rest.get(..=newline)?.strip_suffix(b"\r\n")?;
     if line.len() > limits.control_line_max {
         return None;
     }
@@ -463,6 +467,8 @@ mod tests {
             "PUB a x3\r\nxyz\r\n",
             "PUB a 99999999999999999999999\r\n",
             "PUB \r\n",
+            "PUB a\rb 3\r\nxyz\r\n",
+            "PUB a 3\r\r\nxyz\r\n",
             "PUB a 0\r\n\r\n",
         ] {
             // A lowercase verb bypasses the fast path.

@@ -9,6 +9,7 @@ pub mod error_codes;
 pub mod errors;
 mod gateway_reply;
 pub mod hold;
+pub mod line_text;
 mod message;
 pub mod publisher_header;
 pub(crate) mod quote;

@@ -8,6 +8,8 @@
 
 use std::ops::Range;
 
+use crate::protocol::line_text::push_line;
+
 /// First line of a block that has no status.
 const PREAMBLE: &[u8] = b"NATS/1.0\r\n";
 const LINE_END: &[u8] = b"\r\n";
@@ -210,7 +212,6 @@ fn parse_encoding(value: &[u8]) -> Encoding {
 }
 
 /// Copies `block` to `out`, removing any `name` headers and appending the new one. Creates a block if `block` is empty.
-/// Strips line breaks from `name` and `value`.
 pub fn set_header(block: &[u8], name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     remove_header(block, name, out);
     if out.is_empty() {
@@ -223,14 +224,7 @@ pub fn set_header(block: &[u8], name: &[u8], value: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(LINE_END);
     }
     out.reserve(name.len() + value.len() + 6);
-    let clean = |text: &[u8], out: &mut Vec<u8>| match memchr::memchr2(b'\r', b'\n', text) {
-        None => out.extend_from_slice(text),
-        Some(_) => out.extend(text.iter().filter(|b| !LINE_END.contains(b))),
-    };
-    clean(name, out);
-    out.extend_from_slice(b": ");
-    clean(value, out);
-    out.extend_from_slice(LINE_END);
+    push_line(out, &[name, b": ", value]);
     out.extend_from_slice(LINE_END);
 }
 
@@ -446,7 +440,7 @@ mod tests {
         assert_eq!(set(b"NATS/1.0 503\r\n\r\n", "B", "2"), "NATS/1.0 503\r\nB: 2\r\n\r\n");
         assert_eq!(set(b"NATS/1.0\r\nA: 1\r\n", "B", "2"), "NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n");
         assert_eq!(set(b"NATS/1.0\r\nA: 1", "B", "2"), "NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n");
-        assert_eq!(set(&block("A: 1"), "B", "2\r\nC: 3"), "NATS/1.0\r\nA: 1\r\nB: 2C: 3\r\n\r\n");
+        assert_eq!(set(&block("A: 1"), "B", "2\r\nC: 3"), "NATS/1.0\r\nA: 1\r\nB: 2%0D%0AC: 3\r\n\r\n");
         assert_eq!(
             set(&block("A: B: 1\r\nb: 1\r\nBB: 1"), "B", "2"),
             "NATS/1.0\r\nA: B: 1\r\nb: 1\r\nBB: 1\r\nB: 2\r\n\r\n"

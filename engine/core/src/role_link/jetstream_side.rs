@@ -11,6 +11,7 @@ use crate::connections::{Admission, Conn, Connections, LINK_PENDING_MAX};
 use crate::monitoring::{Backlog, Event, EventQueue, RefusalCause};
 use crate::protocol::claim::{GroupKey, Mark};
 use crate::protocol::error_codes::ErrorCode;
+use crate::protocol::line_text::is_argument;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
 use crate::role_link::control::{group_of, Address, ClaimControl, Control};
@@ -298,8 +299,8 @@ impl RouterLink {
         now_ns: u64,
     ) -> bool {
         let Some(slot) = slot else { return false };
-        if record.subject.is_empty() || !is_one_argument(record.subject) || !is_one_argument(record.reply) {
-            conns.report_drop(slot, "a message whose subject is empty or contains whitespace", now_ns);
+        if record.subject.is_empty() || !is_argument(record.subject) || !is_reply_argument(record.reply) {
+            conns.report_drop(slot, "a message whose subject is empty or contains whitespace or a zero byte", now_ns);
             return false;
         }
         let account = accounts.get(record.account).filter(|account| !account.name.is_empty());
@@ -453,18 +454,24 @@ impl RouterLink {
         }
     }
 
+    /// Sets whether a stream answers the publishes that its intake rejects. It lasts while the stream has a subject.
+    pub(crate) fn set_stream_acks(&mut self, group: u32, sends_acks: bool) {
+        self.intake.set_silent(group, !sends_acks && self.subjects.contains_key(&group));
+    }
+
     pub(crate) fn remove_stream_subject(&mut self, account: u32, subject: &[u8], tag: u64) {
         let Some(group) = publish_group(tag) else { return };
         let ended = StreamSubject { account, subject: subject.into() };
         if self.subjects.get_mut(&group).is_some_and(|subjects| subjects.remove(&ended) && subjects.is_empty()) {
             self.subjects.remove(&group);
+            self.intake.set_silent(group, false);
         }
     }
 }
 
-/// Returns true if `text` is safe as a single control line argument. Subjects come from untrusted JSON and backups.
+/// Like `is_argument`, but admits every byte that a stored subject can have, which the reply subject of a delivery carries.
 #[inline]
-fn is_one_argument(text: &[u8]) -> bool {
+fn is_reply_argument(text: &[u8]) -> bool {
     memchr::memchr3(b' ', b'\t', b'\n', text).is_none()
 }
 
@@ -481,7 +488,7 @@ fn address_of<'a>(
     queue: Option<&'a [u8]>,
 ) -> Option<Address<'a>> {
     let account = &accounts.get(account)?.name;
-    let is_valid = subject::is_valid(subject) && queue.is_none_or(is_one_argument);
+    let is_valid = subject::is_valid(subject) && queue.is_none_or(is_argument);
     (is_valid && !account.is_empty()).then_some(Address { account, subject, queue })
 }
 

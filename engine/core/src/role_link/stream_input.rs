@@ -7,6 +7,8 @@
 //! Integers are little-endian, and `length` counts the bytes after it. A record is copied once and needs no allocation
 //! of its own. The buffer is bounded; publishes that do not fit are rejected so that the publisher can be notified.
 
+use std::collections::BTreeSet;
+
 /// Size of the fixed record header.
 pub const HEADER_BYTES: usize = 20;
 
@@ -171,6 +173,8 @@ pub(crate) struct Intake {
     /// Remaining capacity, after input that is queued elsewhere.
     capacity: Capacity,
     rejected: Vec<Rejected>,
+    /// The groups of the streams with `no_ack`. The reply subjects of their messages are meant for another receiver.
+    silent: BTreeSet<u32>,
 }
 
 impl Intake {
@@ -182,8 +186,7 @@ impl Intake {
             PUBLISH | TRACED_PUBLISH
                 if self.capacity.publishes == 0 || record.bytes() + PACKET_RESERVE_BYTES > self.capacity.bytes =>
             {
-                self.rejected.push(Rejected { account, reply: record.reply.into(), cause: RejectionCause::Full });
-                return;
+                return self.reject(account, record, RejectionCause::Full);
             }
             PACKET if record.bytes() > self.capacity.bytes => return,
             _ => {}
@@ -195,7 +198,23 @@ impl Intake {
                 self.capacity.publishes -= 1;
             }
         } else {
-            self.rejected.push(Rejected { account, reply: record.reply.into(), cause: RejectionCause::LongSubject });
+            self.reject(account, record, RejectionCause::LongSubject);
+        }
+    }
+
+    #[cold]
+    fn reject(&mut self, account: u32, record: &Record<'_>, cause: RejectionCause) {
+        let is_publish = matches!(record.tag & ((1 << KIND_BITS) - 1), PUBLISH | TRACED_PUBLISH);
+        let is_silent = is_publish && self.silent.contains(&(record.tag >> KIND_BITS));
+        let reply = if is_silent { b"" } else { record.reply };
+        self.rejected.push(Rejected { account, reply: reply.into(), cause });
+    }
+
+    pub(crate) fn set_silent(&mut self, group: u32, is_silent: bool) {
+        if is_silent {
+            self.silent.insert(group);
+        } else {
+            self.silent.remove(&group);
         }
     }
 

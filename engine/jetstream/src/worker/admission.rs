@@ -22,8 +22,9 @@ const STORED_FACTOR_MAX: usize = 2;
 impl StreamWorker {
     pub(super) fn publish(&mut self, group: u32, batch: &[u8]) {
         let _step = Activity::Publish.enter_for(group);
-        // The length of a batch is close to the stored size of its messages. Near a limit, each message is checked.
-        let rejection = self.check_publish(group, batch.len() as u64).or_else(|| self.check_in_flight(group, batch));
+        // Near a limit, each message is checked.
+        let bytes = self.estimate_size(group, batch);
+        let rejection = self.check_publish(group, bytes).or_else(|| self.check_in_flight(group, batch));
         if let Some(rejection) = rejection {
             let (admitted, refused) = batch.split_at(self.admit_by_message(group, batch));
             if !admitted.is_empty() {
@@ -32,6 +33,14 @@ impl StreamWorker {
             return self.reject_unless_freeing(group, refused, &rejection);
         }
         self.propose_publishes(group, batch);
+    }
+
+    /// The length of a batch is close to the stored size of its messages, unless they add to counters or commit others.
+    fn estimate_size(&self, group: u32, batch: &[u8]) -> u64 {
+        match self.replicas.get(group).map(|replica| replica.stream()) {
+            Some(stream) if stream.config().allow_msg_counter || stream.staged_bytes() > 0 => stream.batch_size(batch),
+            _ => batch.len() as u64,
+        }
     }
 
     pub(super) fn publish_traced(&mut self, group: u32, batch: &[u8]) {
@@ -70,7 +79,7 @@ impl StreamWorker {
         let stream = self.replicas.get(group).filter(|replica| replica.is_leader())?.stream();
         let (account, config, quotas) = (stream.setup().account, stream.config(), self.replicas.quotas());
         let check = |bytes| quotas.check(account, config.num_replicas, config.storage, bytes, Writer::Publisher);
-        check((STORED_FACTOR_MAX * (batch.len() + COUNTED_BYTES_MAX)) as u64)?;
+        check((STORED_FACTOR_MAX * (batch.len() + COUNTED_BYTES_MAX + stream.staged_bytes())) as u64)?;
         check(stream.batch_size(batch) + self.count_in_flight(group)?)
     }
 
@@ -93,7 +102,9 @@ impl StreamWorker {
         let in_flight = self.count_in_flight(group).unwrap_or_else(|| self.raft.buffered_bytes(group) as u64);
         let (mut rest, mut admitted, mut bytes) = (batch, 0, in_flight);
         while let Some((record, replica)) = stream_input::decode_record(&mut rest).zip(self.replicas.get(group)) {
-            bytes += replica.stream().message_size(record.subject.len(), record.headers.len(), record.payload.len());
+            let Record { subject, headers, payload, .. } = record;
+            let message = InboundMessage { subject, headers, payload, ..InboundMessage::default() };
+            bytes += replica.stream().publish_size(&message);
             if self.check_publish(group, bytes).is_some() {
                 break;
             }

@@ -10,6 +10,9 @@ use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use crate::encoding::headers::{push_line, push_number, push_with};
 use crate::store::{BlockStorage, Step, Store, Tally, Unfinished, Unreadable, LOAD_TIMEOUT_NS, MESSAGE_WORK};
 
+/// After this pause, a consumer whose acks are flow control responses asks for one without waiting for its heartbeat.
+const BURST_END_NS: i64 = 1_000_000_000;
+
 /// Result of looking for the next message.
 enum Next {
     /// A stream sequence, and whether it is a redelivery.
@@ -316,6 +319,9 @@ impl Consumer {
         self.config.deliver_subject = subject;
         let Some(size) = sent else { return true };
         self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(ctx.now_ns);
+        if self.config.ack_policy == AckPolicy::FlowControl && self.config.idle_heartbeat > BURST_END_NS {
+            self.leader.push.acks_due_ns = Some(ctx.now_ns.saturating_add(BURST_END_NS));
+        }
         let needs_flow_control = self.leader.push.record_sent(size as u64);
         if needs_flow_control || (self.config.ack_policy == AckPolicy::FlowControl && self.is_at_max_ack_pending()) {
             self.request_flow_control(ctx);

@@ -18,6 +18,8 @@ pub(super) struct PushState {
     outstanding: Option<(Box<[u8]>, u64)>,
     /// When the next heartbeat is due.
     pub(super) heartbeat_due_ns: i64,
+    /// When to ask for the acks of a burst, if flow control responses are acks.
+    pub(super) acks_due_ns: Option<i64>,
     /// Token bucket capacity in bytes. `tokens` is its level at `tokens_ns`.
     burst: f64,
     tokens: f64,

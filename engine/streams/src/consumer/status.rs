@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::pull::PullRequest;
 use crate::api::{Address, Effects};
-use crate::encoding::headers::{push_line, push_number};
+use crate::encoding::headers::{push_line, push_number, push_status_line};
 
 /// Messages and bytes remaining in a pull request.
 pub(super) type Remaining = (i64, i64);
@@ -77,10 +77,4 @@ pub(super) fn send_flow_control(out: &mut Effects, account: u32, to: &[u8], repl
         push_status_line(out, "100 FlowControl Request");
         out.extend_from_slice(b"\r\n");
     });
-}
-
-fn push_status_line(out: &mut Vec<u8>, status: &str) {
-    for part in [&b"NATS/1.0 "[..], status.as_bytes(), b"\r\n"] {
-        out.extend_from_slice(part);
-    }
 }

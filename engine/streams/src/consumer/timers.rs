@@ -33,6 +33,7 @@ impl Consumer {
             wake,
             stuck,
             heartbeat,
+            self.leader.push.acks_due_ns.unwrap_or(NEVER),
             self.leader.ack_due_ns,
             self.leader.waiting.due_ns(),
             self.leader.waiting.absent_due_ns(),
@@ -99,6 +100,10 @@ impl Consumer {
             if self.config.ack_policy == AckPolicy::FlowControl && self.position.pending.num_ack_pending() > 0 {
                 self.request_flow_control(ctx);
             }
+        }
+        let has_burst_ended = self.leader.push.acks_due_ns.take_if(|due_ns| *due_ns <= now_ns).is_some();
+        if has_burst_ended && self.leader.push.bound && self.position.pending.num_ack_pending() > 0 {
+            self.request_flow_control(ctx);
         }
         if !self.leader.runs.is_empty() && self.leader.runs_since_ns + RECORD_DELAY_NS <= now_ns {
             self.record_deliveries(ctx.out);

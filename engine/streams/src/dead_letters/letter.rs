@@ -1,5 +1,7 @@
 //! A dead letter in the outbox, and the headers with which the target stores it.
 
+use natsfleet_core::protocol::line_text;
+
 use super::wire::{read_text, Batch};
 use crate::consumer::GiveUpRecord;
 use crate::encoding::binary::{Reader, Writer};
@@ -181,6 +183,6 @@ fn push_original(out: &mut Vec<u8>, original: &[u8]) {
             continue;
         }
         let (prefix, name) = name.strip_prefix(b"Nats-").map_or(("", name), |rest| ("Natsfleet-Original-", rest));
-        [prefix.as_bytes(), name, b": ", value, b"\r\n"].into_iter().for_each(|part| out.extend_from_slice(part));
+        line_text::push_line(out, &[prefix.as_bytes(), name, b": ", value]);
     }
 }

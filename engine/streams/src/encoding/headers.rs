@@ -1,5 +1,7 @@
 //! Parsing of `Nats-*` publish headers, and header block encoding.
 
+use natsfleet_core::protocol::line_text;
+
 use crate::encoding::times::SECOND_NS;
 use crate::formats::{Format, Rule};
 
@@ -143,7 +145,7 @@ pub(crate) fn push_without(
 ) {
     out.extend_from_slice(b"NATS/1.0\r\n");
     for (name, value) in fields(headers).filter(|(name, _)| !drop(name)) {
-        push_line(out, &String::from_utf8_lossy(name), value);
+        copy_line(out, &String::from_utf8_lossy(name), value);
     }
     more(out);
     out.extend_from_slice(b"\r\n");
@@ -151,11 +153,22 @@ pub(crate) fn push_without(
 
 /// Writes a header line with a numeric value.
 pub(crate) fn push_number(out: &mut Vec<u8>, name: &str, number: u64) {
-    push_line(out, name, itoa::Buffer::new().format(number).as_bytes());
+    copy_line(out, name, itoa::Buffer::new().format(number).as_bytes());
 }
 
-/// Writes one line of a header block.
+/// Writes one line of a header block. No value can end the line.
 pub(crate) fn push_line(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+    line_text::push_line(out, &[name.as_bytes(), b": ", value]);
+}
+
+/// Writes the first line of a status message, such as `404 No Messages`.
+pub(crate) fn push_status_line(out: &mut Vec<u8>, status: &str) {
+    line_text::push_line(out, &[b"NATS/1.0 ", status.as_bytes()]);
+}
+
+/// Writes a number, or a header that a message already has. Applying an entry does this, so the bytes must stay those
+/// that earlier releases write.
+pub(crate) fn copy_line(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     for part in [name.as_bytes(), b": ", value, b"\r\n"] {
         out.extend_from_slice(part);
     }

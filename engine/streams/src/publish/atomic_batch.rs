@@ -110,6 +110,11 @@ impl AtomicBatches {
         self.batches.get(id).map_or(&[], |batch| &batch.messages)
     }
 
+    /// Returns the length of the intake records in all open batches.
+    pub(super) fn staged_bytes(&self) -> usize {
+        self.batches.values().map(|batch| batch.messages.len()).sum()
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.batches.len() as u64
     }

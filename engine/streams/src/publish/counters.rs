@@ -156,6 +156,11 @@ impl Counter {
     }
 }
 
+/// Returns the most that the payload of a new total can take if the previous one has no more digits than `increment`.
+pub(super) fn payload_bytes_max(increment: &[u8]) -> usize {
+    PREFIX.len() + increment.len() + 1 + SUFFIX.len()
+}
+
 /// Returns a subject's total, or `None` if its last message is not a valid counter.
 pub(super) fn counter_value(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<BigInt> {
     let Some(last) = store.last_for_entry(subject) else {

@@ -7,6 +7,7 @@ mod counters;
 mod dedupe;
 mod fast_batch;
 mod format1;
+mod growth;
 mod ingest;
 mod pub_ack;
 mod reads;

@@ -58,7 +58,7 @@ impl Publisher {
     }
 
     /// Returns the staged messages of the atomic batch that a message commits, if any.
-    fn committed_by(&self, message: &InboundMessage<'_>, format: Format) -> InboundMessages<'_> {
+    pub(super) fn committed_by(&self, message: &InboundMessage<'_>, format: Format) -> InboundMessages<'_> {
         let headers = (self.atomic_batches.count() > 0).then(|| PublishHeaders::parse_as(message.headers, format));
         let committed = headers.and_then(|headers| headers.batch_commit.and(headers.batch));
         InboundMessages::new(committed.map_or(&[], |id| self.atomic_batches.staged(id)))

@@ -4,7 +4,7 @@ use natsfleet_core::subjects::permissions::ReadScope;
 
 use super::{GetRequest, MessageSearch};
 use crate::api::{supports_api_level, StreamContext};
-use crate::encoding::headers::{push_line, push_number, push_with, PublishHeaders};
+use crate::encoding::headers::{push_line, push_number, push_status_line, push_with, PublishHeaders};
 use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
 use crate::store::MESSAGE_WORK;
@@ -298,9 +298,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         let mut builder = self.ctx.out.begin_message(self.ctx.address());
         builder.subject(|out| out.extend_from_slice(self.reply));
         builder.headers(|out| {
-            out.extend_from_slice(b"NATS/1.0 ");
-            out.extend_from_slice(status.as_bytes());
-            out.extend_from_slice(b"\r\n");
+            push_status_line(out, status);
             push_headers(out);
             self.freshness.push_header(out);
             out.extend_from_slice(b"\r\n");

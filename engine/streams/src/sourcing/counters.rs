@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::encoding::headers::{fields, find_header, push_line, push_with};
+use crate::encoding::headers::{copy_line, fields, find_header, push_line, push_with};
 use crate::entry::InboundMessage;
 use crate::publish::BigInt;
 use crate::store::{BlockStorage, Store};
@@ -89,7 +89,7 @@ fn set_header(headers: &[u8], name: &str, value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(headers.len() + value.len());
     push_with(&mut out, b"", |out| {
         for (other, old) in fields(headers) {
-            push_line(out, &String::from_utf8_lossy(other), if other == name.as_bytes() { value } else { old });
+            copy_line(out, &String::from_utf8_lossy(other), if other == name.as_bytes() { value } else { old });
         }
         if find_header(headers, name).is_none() {
             push_line(out, name, value);

@@ -538,6 +538,12 @@ impl<B: BlockStorage> Store<B> {
         self.locate_live(seq).map(|(at, slot)| self.accounted_size(at, slot))
     }
 
+    /// Like `size_of`, but returns `None` sooner than load an index.
+    pub(crate) fn loaded_size_of(&self, seq: u64) -> Option<u64> {
+        let (at, slot) = self.locate_live(seq)?;
+        (!self.segments[at].is_evicted()).then(|| self.accounted_size(at, slot))
+    }
+
     /// Returns the size that the API reports for the message in a slot.
     fn accounted_size(&self, at: usize, slot: usize) -> u64 {
         let Some(segment) = self.segments.get(at) else { return 0 };

@@ -110,8 +110,17 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns what a batch of publishes adds to the stream's bytes if all are stored and none is removed.
     pub fn batch_size(&self, batch: &[u8]) -> u64 {
-        let sizes = InboundMessages::new(batch);
-        sizes.map(|each| self.message_size(each.subject.len(), each.headers.len(), each.payload.len())).sum()
+        InboundMessages::new(batch).map(|message| self.publish_size(&message)).sum()
+    }
+
+    /// Like `batch_size`, for one publish. It includes a counter's total, and the atomic batch that the publish commits.
+    pub fn publish_size(&self, message: &crate::entry::InboundMessage<'_>) -> u64 {
+        self.publisher.growth(message, self.store(), self.config())
+    }
+
+    /// Returns the length of the intake records in the open atomic batches.
+    pub fn staged_bytes(&self) -> usize {
+        self.publisher.staged_bytes()
     }
 
     /// Returns the most that the publishes in entries that are not applied yet can add to the stream's bytes.

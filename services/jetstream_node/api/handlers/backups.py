@@ -38,6 +38,7 @@ from services.shared.process.batches import for_each_batch
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.lines import is_line_text
 from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT, PARTS_FORMAT
 from services.shared.wire.times import SECOND_NS
 
@@ -84,7 +85,7 @@ class BackupHandlers:
         stream = request.stream()
         params = decode(request.body, bodies.Snapshot, strict=self._settings.options.strict)
         deliver = params.deliver_subject
-        if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
+        if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver) or not is_line_text(deliver):
             raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
         if is_reserved_destination(deliver):
             raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)

@@ -12,6 +12,7 @@ from services.shared.cluster.links.handshake import CheckPassword, Handshake, Re
 from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.password_checks import password_checks
+from services.shared.wire.lines import encode_line, escape
 
 STEP_TIMEOUT_S: Final = 2.0
 """The default time for the peer to answer, beyond the allowance for the link's round trip."""
@@ -89,7 +90,7 @@ async def send_error(stream: LayeredStream, text: str) -> None:
         return
     try:
         with trio.move_on_after(LINGER_S):
-            await stream.send(f"-ERR '{text}'\r\n".encode())
+            await stream.send(encode_line(f"-ERR '{escape(text)}'"))
             await stream.send_eof()
             # Drain input: closing with unread data resets the connection, and the peer could lose the -ERR.
             while await stream.recv():

@@ -98,6 +98,15 @@ def test_valid_options_pass(text: str) -> None:
         ("cluster {name: C, port: 2}, mqtt {port: 1}", "mqtt requires server name to be explicitly set"),
         (MQTT % 'ack_wait: "-1s"', "ack wait must be a positive value"),
         (MQTT % 'js_api_timeout: "-1s"', "JS API timeout must be a positive value"),
+        (MQTT % "js_domain: FC", 'mqtt js_domain: invalid domain name: "FC" is reserved'),
+        *(
+            (f"jetstream {{ domain: {name} }}", f'invalid domain name: "{name}" is reserved')
+            for name in ("ACK", "FC", "SNAPSHOT", "EVENT")
+        ),
+        (
+            "accounts { A {} }, default_js_domain { A: ACK }",
+            'default_js_domain contains account "A" with invalid domain name "ACK"',
+        ),
         (MQTT % 'js_domain: "a.b"', "mqtt js_domain: invalid domain name: may not contain ., * or >"),
         (MQTT % "no_auth_user: zz", 'no_auth_user: "zz" present, but users/nkeys are not defined'),
         (

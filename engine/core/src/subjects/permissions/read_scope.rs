@@ -4,6 +4,7 @@
 //! The value is a list of words: `+filter` allows, `-filter` denies, and `|` separates two permission sets that both
 //! apply. Any other word allows nothing.
 
+use crate::protocol::line_text::LineText;
 use crate::protocol::trace_headers::{is_empty_block, remove_header, set_header};
 use crate::subjects::reserved::mqtt_original;
 use crate::subjects::subject;
@@ -29,7 +30,12 @@ impl<'a> ReadScope<'a> {
         let allowed = allow.unwrap_or(&all).iter().map(|entry| (b"+", entry));
         let entries = allowed.chain(deny.iter().map(|entry| (b"-", entry)));
         let plain = entries.filter(|(_, entry)| !entry.iter().any(u8::is_ascii_whitespace));
-        plain.map(|(sign, entry)| [sign.as_slice(), entry].concat()).collect::<Vec<_>>().join(&b' ').into()
+        let encoded = plain.map(|(sign, entry)| [sign.as_slice(), entry].concat()).collect::<Vec<_>>().join(&b' ');
+        // The header would escape a zero byte, and the entry would then stand for another subject.
+        match LineText::new(&encoded) {
+            Some(text) => text.as_bytes().into(),
+            None => Self::UNKNOWN.0.into(),
+        }
     }
 
     /// Returns the header's last occurrence, which is the one that a router appended.
