@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
+import time
 from typing import Final
 
 from services.router.accounts.import_installer import ImportInstaller
@@ -88,17 +89,17 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         )
     WALL_CLOCK.on_step = lambda step_ns: log.warn(
         f"The wall clock has stepped by {step_ns / SECOND:+.0f} s. For {STEP_MEMORY_NS // SECOND // 60} minutes, or until "
-        "it is undone, the step makes no expired JWT valid again and ages no MQTT session"
+        "it is undone, the step ages no MQTT session"
     )
     WALL_CLOCK.readings_ns()  # A step can only be noticed after a first reading.
     imports = ImportInstaller(
-        engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: WALL_CLOCK.now_ns() // SECOND
+        engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: time.time_ns() // SECOND
     )
     imports.install(before={}, after=config.imports)
     install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
     logins = Logins(
-        engine, log, wall_ns=WALL_CLOCK.now_ns, user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:]))
+        engine, log, wall_ns=time.time_ns, user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:]))
     )
     connect_handler = ConnectHandler(
         engine=engine,

@@ -1,4 +1,4 @@
-"""A step of a router's wall clock deletes no MQTT session and admits no expired client."""
+"""A step of a router's wall clock deletes no MQTT session and a corrected clock admits fresh credentials."""
 
 import time
 
@@ -29,11 +29,15 @@ async def test_step_forward_keeps_mqtt_sessions_and_their_messages(tmp_path, mqt
         await eventually(lambda: "The wall clock has stepped by +31536000 s" in server.log_text())
 
 
-async def test_step_back_admits_no_expired_jwt(tmp_path, dial):
+async def test_corrected_clock_admits_fresh_jwts(tmp_path, dial):
     clock, operator, account = WallClock(tmp_path / "node"), Issuer("operator"), Issuer("account")
     config = operator_config(operator) + resolver_preload_config({account: account_jwt(account, operator)})
-    expired, valid = (user_jwt(USER, account, members={"exp": int(time.time()) + left_s}) for left_s in (-60, 3600))
-    async with running_server(ServerKind.NATSFLEET, config=config, more_environment=clock.environment()) as server:
-        clock.set_offset(-DAY_S)
+    expired, fresh = (user_jwt(USER, account, members={"exp": int(time.time()) + left_s}) for left_s in (-60, 300))
+    environment = clock.environment()
+    clock.set_offset(DAY_S)
+    async with running_server(ServerKind.NATSFLEET, config=config, more_environment=environment) as server:
+        await expect_rejected(server, dial, fresh)
+        clock.set_offset(0)
+        client = await connect_as(server, dial, fresh)
         await expect_rejected(server, dial, expired)
-        await connect_as(server, dial, valid)
+        await client.ping_pong()

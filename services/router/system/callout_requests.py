@@ -24,7 +24,6 @@ from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
 from services.shared.net.replies import PendingRequests
 from services.shared.process.role_plan import Identity
-from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.quote import quote
 
@@ -102,11 +101,11 @@ class CalloutRequests:
             text = f"Authorization callout response not received in time on account {quote(login.account)}"
             return replace(refuse(login, text), event_reason="")
         async with queue.verifying:
-            result = decide_login(reply, request, directory=self._config.directory, now_ns=WALL_CLOCK.now_ns())
+            result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
         if isinstance(result, NeedsAccount):
             await self._lookup.wait_for(result.account)
             async with queue.verifying:
-                result = decide_login(reply, request, directory=self._config.directory, now_ns=WALL_CLOCK.now_ns())
+                result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
         return result.on_failure if isinstance(result, NeedsAccount) else result
 
     def _send(self, login: Delegate, *, account: int, inbox: bytes) -> SentRequest:

@@ -1,7 +1,8 @@
-"""The wall clock for decisions that delete data or admit a client.
+"""The wall clock by which MQTT sessions and their messages expire.
 
 A process cannot tell whether its clock was right before a step or is right after it. For `STEP_MEMORY_NS` it therefore
-keeps both readings, and each decision uses the one that does no harm.
+keeps both readings, and ages data by the one that deletes nothing early. Logins use the system's time, so that a corrected
+clock admits fresh credentials at once.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class WallClock:
         return [wall_ns, *(uptime_ns + each.offset_ns for each in self._earlier)]
 
     def now_ns(self) -> int:
-        """Return the latest reading, so that a step back revives no credential and makes no new stamp look old."""
+        """Return the latest reading, so that a step back makes no new stamp look old."""
         return max(self.readings_ns())
 
     def now_for(self, stamp_ns: int) -> int:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
 
 from services.router.auth.issuers.keys import KeySet, KeySetError
-from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.system.reports import UnreachableIssuer
 from services.shared.telemetry.log import Logger
 from services.shared.wire.plurals import counted
@@ -121,6 +121,6 @@ class KeyKeeper:
         earlier = self._failure
         if earlier is None or earlier.error != error:
             self._log.warn(f"Cannot get the keys of the issuer {self._url}, and {len(self.keys)} are known: {error}")
-        since_s = WALL_CLOCK.now_ns() / 1e9 if earlier is None else earlier.since_s
+        since_s = time.time() if earlier is None else earlier.since_s
         self._failures += 1
         self._failure = UnreachableIssuer(self._url, error, since_s, len(self.keys))
