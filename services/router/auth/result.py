@@ -11,9 +11,17 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.callout.subjects import REQUEST_SUBJECT
+from services.router.auth.callout.subjects import PRIVATE_SUBJECTS, REQUEST_SUBJECT
 from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import Account, AuthDirectory, ConnectionType, JwtCredentials, ListenerKind, User
+from services.router.auth.directory import (
+    Account,
+    AuthDirectory,
+    ConnectionType,
+    JwtCredentials,
+    ListenerKind,
+    User,
+    UserKind,
+)
 from services.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
@@ -135,13 +143,34 @@ class Authorized(Struct, frozen=True, kw_only=True):
 
     @property
     def permissions(self) -> Permissions | None:
-        """The subject permissions, or None if unrestricted. Only the server may send auth callout requests."""
+        """The subject permissions, or None if unrestricted.
+
+        Only the server may send auth callout requests, and only the service may read and answer them.
+        """
         granted = None if self.user is None else self.user.permissions
         if not self.account.has_callout:
             return granted
         granted = granted or Permissions()
-        publish = granted.publish or SubjectPermission()
-        return replace(granted, publish=replace(publish, deny=(*publish.deny, REQUEST_SUBJECT)))
+        if self._may_be_callout_service():
+            return replace(granted, publish=_deny(granted.publish, (REQUEST_SUBJECT,)))
+        return replace(
+            granted,
+            publish=_deny(granted.publish, PRIVATE_SUBJECTS),
+            subscribe=_deny(granted.subscribe, PRIVATE_SUBJECTS),
+        )
+
+    def _may_be_callout_service(self) -> bool:
+        user, claims = self.user, self.account.claims
+        if user is None:
+            return True
+        if user.kind is UserKind.JWT and claims is not None and claims.authorization is not None:
+            return user.name in claims.authorization.auth_users  # Others may have logged in before the callout began.
+        return user.kind not in (UserKind.CALLOUT, UserKind.ISSUER)
+
+
+def _deny(permission: SubjectPermission | None, subjects: tuple[str, ...]) -> SubjectPermission:
+    permission = permission or SubjectPermission()
+    return replace(permission, deny=(*permission.deny, *subjects))
 
 
 class Rejected(Struct, frozen=True, kw_only=True):

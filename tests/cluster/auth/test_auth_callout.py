@@ -12,6 +12,7 @@ import pytest
 from services.router.startup import CIDS_PER_ROUTER
 from tests.conftest import Dial
 from tests.kit.auth_callout import (
+    AUTH_SUBJECT,
     ISSUER,
     SERVICE_LOGIN,
     VIOLATION,
@@ -25,6 +26,7 @@ from tests.kit.clusters import PAIRS, clustered_pair, pair_name, wait_for_delive
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
+from tests.kit.jwts import Issuer, account_jwt, user_jwt
 from tests.kit.leafnode_peer import leaf_peer, leaf_port
 from tests.kit.monitoring import get
 from tests.kit.servers import Server, ServerKind, running_server
@@ -221,3 +223,48 @@ async def test_credentials_and_user_jwt_are_not_reported(dial: Dial, login: Dial
         for secret in ("the-token", "the-password", jwt, request.message.payload.decode(), response.decode()):
             assert secret not in server.log_text() + reported
         assert "alice" in reported
+
+
+async def test_admitted_user_neither_reads_nor_answers_the_logins_of_others(dial: Dial, login: Dial) -> None:
+    async with running_server(OURS, config=callout_config()) as server:
+        service = await CalloutService(await login(server, **SERVICE_LOGIN)).open()
+        neighbour = await service.admit(await dial(server), top={"aud": "AUTH"})
+        await neighbour.send(f"SUB {AUTH_SUBJECT} 8\r\n".encode())
+        await neighbour.expect_err(f'Permissions Violation for Subscription to "{AUTH_SUBJECT}"')
+        await neighbour.subscribe(">")
+        client = await dial(server)
+        request = await service.start_login(client, user="bob", **{"pass": "secret"})
+        await neighbour.send(f"PUB {request.message.reply} 0\r\n\r\n".encode())
+        await neighbour.expect_err(f'Permissions Violation for Publish to "{request.message.reply}"')
+        await service.reply(request, request.admit())
+        await client.ping_pong()
+        await service.client.publish("marker")
+        assert (await neighbour.expect_message()).subject == "marker"
+
+
+async def test_account_updates_open_the_logins_to_no_user(dial: Dial) -> None:
+    setup = OperatorCallout()
+    config = setup.config(resolver='{ type: full, dir: "$FOLDER/jwt" }', preload=False)
+    async with running_server(OURS, config=config) as server:
+        system = await SystemClient(await setup.connect(await dial(server), setup.system)).open()
+
+        async def push(**claims: object) -> None:
+            jwt = account_jwt(setup.auth, setup.operator, **claims)
+            assert (await system.request_with_retry("$SYS.REQ.CLAIMS.UPDATE", jwt.encode()))["data"]["code"] == 200
+
+        await push()
+        earlier = await (await dial(server)).connect(jwt=user_jwt(Issuer("user"), setup.auth, bearer_token=True))
+        await earlier.subscribe(">")
+        callout = {"auth_users": [setup.service_user.public]}
+        await push(authorization=callout)
+        service = await CalloutService(await setup.connect(await dial(server), setup.auth)).open()
+        admitted = await dial(server)
+        request = await service.start_login(admitted, jwt=setup.sentinel)
+        await service.reply(request, request.response(setup.auth, jwt=request.user_jwt(setup.auth)))
+        await admitted.subscribe(">")
+
+        await push(authorization=callout, default_permissions={"pub": {"deny": ["other"]}})
+        await service.start_login(await dial(server), jwt=setup.sentinel)
+        await service.client.publish("marker")
+        for client in (earlier, admitted):
+            assert (await client.expect_message()).subject == "marker"
