@@ -18,7 +18,7 @@ from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, ConnectionTyp
 from services.router.auth.issuers import tokens
 from services.router.auth.issuers.key_sources import KeyCache, fetch_keys
 from services.router.auth.issuers.keys import KeySet, KeySetError
-from services.router.auth.issuers.rules import explain_mismatch, fill_permissions
+from services.router.auth.issuers.rules import explain_mismatch, fill_permissions, matches
 from services.router.auth.issuers.tokens import TokenError
 from services.shared.config.drop_ins import DIRECTORY_VARIABLE, list_drop_ins
 from services.shared.config.errors import ConfigError
@@ -142,11 +142,11 @@ def explain(text: str, options: Options, connection_type: ConnectionType) -> Exp
 
     def check_rules() -> None:
         for number, rule in enumerate(issuer.rules, start=1):
-            if not (mismatch := explain_mismatch(rule, claims, connection_type)):
+            if matches(rule, claims, connection_type):
                 result.rule, result.account = number, rule.account
                 result.permissions = fill_permissions(rule.permissions, claims)
                 return
-            result.mismatches.append(mismatch)
+            result.mismatches.append(explain_mismatch(rule, claims, connection_type))
         raise TokenError("no rule matches")
 
     def check_length() -> None:

@@ -66,6 +66,7 @@ class IdentityProvider(ExitStack):
     """Serves `keys` over HTTPS, and signs with the last one. `documents` replaces or adds responses, by path.
 
     While `is_down`, it closes each connection. While `answers` is clear, requests wait. `requests` lists their paths.
+    A document that is bytes is sent as it is, as the content of the encoding gzip.
     """
 
     def __init__(self, authority: CertificateAuthority, *, path: str = "") -> None:
@@ -120,8 +121,10 @@ class IdentityProvider(ExitStack):
                 elif document is None:
                     self.send_error(404)
                 else:
-                    body = json.dumps(document).encode()
+                    body = document if isinstance(document, bytes) else json.dumps(document).encode()
                     self.send_response(200)
+                    if isinstance(document, bytes):
+                        self.send_header("Content-Encoding", "gzip")
                     self.send_header("Content-Length", str(len(body)))
                     self.end_headers()
                     self.wfile.write(body)

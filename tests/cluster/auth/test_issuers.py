@@ -1,6 +1,7 @@
 """Logins with the tokens of an identity provider, on running servers."""
 
 import asyncio
+import gzip
 import json
 import signal
 import subprocess
@@ -12,9 +13,12 @@ import nats
 import pytest
 import trio
 
+from services.router.auth.issuers.key_sources import fetch_keys
+from services.router.auth.issuers.keys import KeySetError
 from services.shared.client.client import connect
 from services.shared.client.errors import CommandError
 from services.shared.client.settings import ConnectionSettings
+from services.shared.config.options.issuers import KeySource
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.console import ConsoleClient, problems, until_problem
 from tests.kit.eventually import eventually, every, pace
@@ -386,3 +390,33 @@ async def test_tool_reads_its_token_file_again_when_it_reconnects(provider, tmp_
 
     async with start(config(provider, "{ account: SHOP }")) as server:
         assert await trio.to_thread.run_sync(asyncio.run, outlive_first_token(server))
+
+
+async def test_reload_forgets_the_keys_of_another_place(provider):
+    """The new place does not answer, so no fetch replaces them."""
+    from_file = config(provider).replace(f'ca_file: "{provider.ca_file}"', 'keys_file: "$FOLDER/keys"')
+    local = SigningKey("local")
+    async with start(from_file, files={"keys": key_set(local)}) as server:
+        assert await answer_to(server, local.sign(usual_claims(provider.url))) == PONG
+        provider.is_down = True
+        await reload(server, config(provider))
+        assert await answer_to(server, local.sign(usual_claims(provider.url))) == REFUSED
+
+        provider.is_down = False
+        await reload(server, config(provider))
+        assert await answer_to(server, provider.token()) == PONG
+        provider.is_down = True
+        await reload(server, config(provider, more='keys_refresh: "1m"'))
+        assert await answer_to(server, provider.token()) == PONG
+        await reload(server, config(provider, more=f'keys_url: "{provider.url}/other"'))
+        assert await answer_to(server, provider.token()) == REFUSED
+
+
+async def test_key_set_may_be_compressed_and_have_a_byte_order_mark(provider):
+    source = KeySource(ca_file=str(provider.ca_file))
+    provider.documents["/keys"] = gzip.compress(key_set(*provider.keys).encode("utf-8-sig"))
+    assert (await fetch_keys(provider.url, source)).has("first")
+    for document, error in ((gzip.compress(bytes(2 << 20)), "exceeds 1048576 bytes"), (b"plain", "decompressing")):
+        provider.documents["/keys"] = document
+        with pytest.raises(KeySetError, match=error):
+            await fetch_keys(provider.url, source)

@@ -6,6 +6,7 @@ import hashlib
 import os
 import re
 import ssl
+import zlib
 from contextlib import suppress
 from typing import Final
 
@@ -28,6 +29,8 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 FETCH_TIMEOUT_S: Final = 15.0
 """For the discovery document and the key set together."""
 _DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
+_GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
+_TOO_LONG: Final = f"the response exceeds {DOCUMENT_BYTES_MAX} bytes"
 
 
 class _Discovery(Struct, frozen=True):
@@ -100,7 +103,7 @@ async def _download(issuer_url: str, source: KeySource, context: ssl.SSLContext)
                 return await _get(client, url)
     except trio.TooSlowError:
         reason = f"no response within {FETCH_TIMEOUT_S:g}s"
-    except (httpx.HTTPError, httpx.InvalidURL, OSError, OverflowError, ValueError) as error:
+    except (httpx.HTTPError, httpx.InvalidURL, OSError, OverflowError, ValueError, zlib.error) as error:
         reason = describe_http_error(error)
     raise KeySetError(f"GET {url}: {reason}")
 
@@ -113,8 +116,20 @@ async def _get(client: httpx.AsyncClient, url: str) -> bytes:
         async for part in response.aiter_raw():
             body += part
             if len(body) > DOCUMENT_BYTES_MAX:
-                raise KeySetError(f"the response exceeds {DOCUMENT_BYTES_MAX} bytes")
-        return bytes(body)
+                raise KeySetError(_TOO_LONG)
+        document = bytes(body)
+        # An object store sends a document as it was uploaded, whatever the request accepts.
+        if response.headers.get("Content-Encoding", "").lower() == "gzip":
+            document = _gunzip(document)
+        return decode_text(document).encode()
+
+
+def _gunzip(packed: bytes) -> bytes:
+    """Unlike httpx, stop at the limit."""
+    document = zlib.decompressobj(_GZIP_WINDOW_BITS).decompress(packed, DOCUMENT_BYTES_MAX + 1)
+    if len(document) > DOCUMENT_BYTES_MAX:
+        raise KeySetError(_TOO_LONG)
+    return document
 
 
 def _read_keys_url(document: bytes, issuer_url: str) -> str:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from jwt import PyJWK, PyJWTError
 
-from services.router.auth.issuers.tokens import ALGORITHMS, Token, TokenError, show
+from services.router.auth.issuers.tokens import ALGORITHMS, ED25519, Token, TokenError, show
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 DOCUMENT_BYTES_MAX: Final = 1 << 20
@@ -17,6 +17,8 @@ KEYS_MAX: Final = 256
 RSA_BITS: Final = range(2048, 8192 + 1)
 
 _CURVES: Final = {"ES256": "P-256", "ES384": "P-384", "ES512": "P-521"}
+_SIGNING_USES: Final = ("sig", "jwt-svid")
+"""The second is that of a SPIFFE bundle."""
 
 
 class KeySetError(ValueError):
@@ -76,9 +78,15 @@ def parse_key_set(document: bytes) -> KeySet:
     return KeySet(keys, document)
 
 
-def _load_key(members: dict[str, Any]) -> PyJWK | None:
+def _load_key(written: dict[str, Any]) -> PyJWK | None:
+    # Some providers write every member that a key can have.
+    members = {name: value for name, value in written.items() if value not in (None, "", [])}
+    if members.get("alg") == members.get("crv") == ED25519:
+        members["alg"] = "EdDSA"
     try:
-        is_for_signatures = members.get("use", "sig") == "sig" and "verify" in members.get("key_ops", ["verify"])
+        is_for_signatures = members.get("use", "sig") in _SIGNING_USES and "verify" in members.get(
+            "key_ops", ["verify"]
+        )
         if not is_for_signatures or "d" in members or not isinstance(members.get("kid", ""), str):
             return None  # With "d", everybody who can read the set has the private key.
         if members.get("alg") not in (None, *ALGORITHMS):

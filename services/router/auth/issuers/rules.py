@@ -10,10 +10,19 @@ from urllib.parse import quote as percent_encode
 from msgspec.structs import replace
 
 from services.router.auth.directory import ConnectionType, parse_connection_types
-from services.router.auth.issuers.tokens import REPLACEMENT_CHARACTER, Claims, TokenError, as_list, find_claim, show
+from services.router.auth.issuers.tokens import (
+    REPLACEMENT_CHARACTER,
+    Claims,
+    TokenError,
+    as_list,
+    find_claim,
+    names_only_its_client,
+    show,
+)
 from services.router.auth.user_template import expand_lists
 from services.shared.config.options.issuers import (
     PLACEHOLDER,
+    ClaimCondition,
     IssuerOptions,
     IssuerRule,
     format_claim_path,
@@ -24,31 +33,67 @@ from services.shared.identity.permissions import Permissions, SubjectPermission
 
 _ALSO_LITERAL: Final = ":@=|"
 """These are common in user names, and have no meaning in a subject or an MQTT topic."""
+_SCOPE_CLAIMS: Final = (("scope",), ("scp",))
+"""Each is one text with spaces between its values (RFC 8693, section 4.2)."""
+_ACCESS_TOKEN_CLAIMS: Final = (("token_use",), ("client_id",))
 
 
 def find_rule(claims: Claims, issuer: IssuerOptions, connection_type: ConnectionType) -> IssuerRule:
-    """Return the first rule that matches. Raise TokenError if none does."""
+    """Return the first rule that matches. Raise TokenError if none does, or if one refuses the token."""
     for rule in issuer.rules:
-        if _find_failed_condition(rule, claims) is None and _allows(rule, connection_type):
+        if matches(rule, claims, connection_type):
             return rule
     raise TokenError(f"no rule of {issuer.url} matches the token; `natsfleet token` tells why")
 
 
+def matches(rule: IssuerRule, claims: Claims, connection_type: ConnectionType) -> bool:
+    """Return whether the rule decides this token. Raise TokenError if neither it nor a later rule may."""
+    if not _allows(rule, connection_type):
+        return False
+    left_out = None
+    for condition in rule.conditions:
+        if _meets(condition, claims):
+            continue
+        if not _is_left_out(condition.path[0], claims):
+            return False
+        left_out = condition.path[0]
+    if left_out is not None:
+        raise TokenError(f"the provider has left the claim {left_out} out of the token, and a rule depends on it")
+    # An access token lacks most claims of an ID token, so a rule that was written for those must not admit it.
+    if names_only_its_client(claims) and not any(each.path in _ACCESS_TOKEN_CLAIMS for each in rule.conditions):
+        raise TokenError("the token has no claim aud, so the rule that matches it must test token_use or client_id")
+    return True
+
+
 def explain_mismatch(rule: IssuerRule, claims: Claims, connection_type: ConnectionType) -> str:
-    """Return why a rule does not match, or an empty string if it does."""
-    if (at := _find_failed_condition(rule, claims)) is not None:
-        path, wanted = rule.conditions[at].path, " or ".join(map(show, rule.conditions[at].values))
-        return f"the claim {format_claim_path(path)} is {show(find_claim(claims, path))}, and the rule needs {wanted}"
-    return "" if _allows(rule, connection_type) else f"the rule is not for connections of type {connection_type.value}"
+    """Return why a rule does not match the token."""
+    for condition in rule.conditions:
+        if not _meets(condition, claims):
+            found, wanted = show(find_claim(claims, condition.path)), " or ".join(map(show, condition.values))
+            return f"the claim {format_claim_path(condition.path)} is {found}, and the rule needs {wanted}"
+    return f"the rule is not for connections of type {connection_type.value}"
 
 
-def _find_failed_condition(rule: IssuerRule, claims: Claims) -> int | None:
-    for at, condition in enumerate(rule.conditions):
-        found = as_list(find_claim(claims, condition.path))
-        # To Python, true equals 1.
-        if not any(each == value and type(each) is type(value) for value in condition.values for each in found):
-            return at
-    return None
+def _meets(condition: ClaimCondition, claims: Claims) -> bool:
+    claim = find_claim(claims, condition.path)
+    if condition.path in _SCOPE_CLAIMS and isinstance(claim, str):
+        granted = set(claim.split(" "))
+        return any(isinstance(value, str) and granted.issuperset(value.split(" ")) for value in condition.values)
+    found = _list_roles(claim) if isinstance(claim, dict) else as_list(claim)
+    # To Python, true equals 1.
+    return any(each == value and type(each) is type(value) for value in condition.values for each in found)
+
+
+def _list_roles(claim: dict[str, object]) -> list[object]:
+    """Return the keys that grant a role. One with a value such as false or an empty list does not."""
+    return [name for name, value in claim.items() if value and isinstance(value, dict | list | bool)]
+
+
+def _is_left_out(name: str, claims: Claims) -> bool:
+    """Return whether the provider keeps the claim elsewhere, as Entra ID does with too many groups."""
+    if name == "groups" and claims.get("hasgroups") is True:
+        return True
+    return find_claim(claims, ("_claim_names", name)) is not None
 
 
 def _allows(rule: IssuerRule, connection_type: ConnectionType) -> bool:
@@ -89,7 +134,10 @@ class _ClaimValues:
         self._claims = claims
 
     def evaluate(self, placeholder: re.Match[str]) -> Sequence[str]:
-        claim = find_claim(self._claims, parse_claim_path(placeholder[1]))
+        path = parse_claim_path(placeholder[1])
+        claim = find_claim(self._claims, path)
+        if path in _SCOPE_CLAIMS and isinstance(claim, str):
+            claim = claim.split(" ")
         found = [each for each in as_list(claim) if each not in ("", None)]
         texts = [str(each) for each in found if type(each) in (str, int)]
         if len(texts) < len(found) or any(REPLACEMENT_CHARACTER in text for text in texts):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -39,6 +38,8 @@ class IssuerService:
         self._cache = cache
         self._log = log
         self._running = dict[str, KeyKeeper]()
+        self._origins = dict[str, tuple[str, str]]()
+        """The `keys_file` and the `keys_url` of each running issuer."""
         self._writing = trio.Lock()
         self._cached = dict[tuple[str, str], bytes]()
         """The document in each cache file that this process has written, by the issuer's URL and its `keys_url`."""
@@ -57,10 +58,16 @@ class IssuerService:
         return [problem for each in self._running.values() if (problem := each.problem) is not None]
 
     def apply(self, prepared: list[PreparedIssuer]) -> None:
-        """Follow a new configuration. Every issuer's keys are fetched again, so a reload picks up a withdrawn key."""
+        """Follow a new configuration. Every issuer's keys are fetched again, so a reload picks up a withdrawn key.
+
+        An issuer whose keys now come from another place starts without those of the old one.
+        """
         previous, self._running = self._running, {}
+        previous_origins, self._origins = self._origins, {}
         for issuer, file_keys in prepared:
-            keys = file_keys if issuer.keys.file else self._find_known_keys(issuer, previous)
+            origin = self._origins[issuer.url] = (issuer.keys.file, issuer.keys.url)
+            earlier = previous[issuer.url] if previous_origins.get(issuer.url) == origin else None
+            keys = file_keys if issuer.keys.file else self._find_known_keys(issuer, earlier)
             keeper = KeyKeeper(
                 issuer.url,
                 keys,
@@ -69,16 +76,16 @@ class IssuerService:
                 on_fetched=partial(self._save, issuer),
                 log=self._log,
             )
-            if issuer.url in previous:
-                keeper.take_failures(previous[issuer.url])
+            if earlier is not None:
+                keeper.take_failures(earlier)
             self._running[issuer.url] = keeper
             self._nursery.start_soon(keeper.run, name="issuer keys")
         for keeper in previous.values():
             keeper.stop()
 
-    def _find_known_keys(self, issuer: IssuerOptions, previous: Mapping[str, KeyKeeper]) -> KeySet:
-        if (known := previous.get(issuer.url)) is not None:
-            return known.keys
+    def _find_known_keys(self, issuer: IssuerOptions, earlier: KeyKeeper | None) -> KeySet:
+        if earlier is not None:
+            return earlier.keys
         if not self._cache.directory:
             self._log.warn(
                 f"The keys of the issuer {issuer.url} will not survive a restart, because neither store_dir nor "

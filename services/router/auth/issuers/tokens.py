@@ -15,6 +15,8 @@ from services.shared.wire.times import SECOND_NS, rfc3339
 from services.shared.wire.untrusted_json import parse_json
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
+ED25519: Final = "Ed25519"
+"""The newer name of EdDSA on that curve."""
 CLOCK_SKEW_S: Final = 60
 """How far the provider's clock may be ahead. Expiry has no such margin."""
 NAME_CHARS_MAX: Final = 512
@@ -46,7 +48,8 @@ class Token(Struct, frozen=True, kw_only=True):
 
     @property
     def algorithm(self) -> str:
-        return str(self.header.get("alg"))
+        name = str(self.header.get("alg"))
+        return "EdDSA" if name == ED25519 else name
 
     @property
     def key_id(self) -> str:
@@ -97,8 +100,13 @@ def _media_type(text: str) -> str:
     return text.lower().removeprefix("application/")
 
 
+def names_only_its_client(claims: Claims) -> bool:
+    """Return whether this is an access token of Amazon Cognito, whose `client_id` takes the place of `aud`."""
+    return claims.get("aud") is None and claims.get("token_use") == "access"
+
+
 def check_audience(claims: Claims, issuer: IssuerOptions) -> None:
-    audience = claims.get("aud")
+    audience = claims.get("client_id" if names_only_its_client(claims) else "aud")
     if not any(each in issuer.audiences for each in as_list(audience)):
         raise TokenError(f"the token's audience is {show(audience)}, not {' or '.join(map(quote, issuer.audiences))}")
 

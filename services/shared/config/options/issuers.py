@@ -30,7 +30,7 @@ def format_claim_path(path: ClaimPath) -> str:
 
 
 class ClaimCondition(Struct, frozen=True):
-    """The claim must be one of `values`, or a list that contains one."""
+    """The claim must be one of `values`, or have one among its elements, roles or scopes."""
 
     path: ClaimPath
     values: tuple[str | int | bool, ...]
@@ -56,7 +56,10 @@ class KeySource(Struct, frozen=True, kw_only=True):
 
 
 class IssuerOptions(Struct, frozen=True, kw_only=True):
-    """One identity provider. `url` is the `iss` claim of its tokens, and `token_type` their `typ` header if it is set."""
+    """One identity provider. `url` is the `iss` claim of its tokens, and `token_type` their `typ` header if it is set.
+
+    If `keys` has a file or an address, `url` is only a name.
+    """
 
     url: str = ""
     audiences: tuple[str, ...] = ()

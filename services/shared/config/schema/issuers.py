@@ -62,6 +62,18 @@ def _check_issuer(issuer: IssuerOptions, entry: Entry) -> None:
         raise entry.error(
             "an issuer with keys_file fetches nothing, so it takes no keys_url, ca_file or bearer_token_file"
         )
+    if not keys.file and not keys.url:
+        _check_discovery_url(issuer.url, entry)
+
+
+def _check_discovery_url(url: str, entry: Entry) -> None:
+    if not _HTTPS_URL.fullmatch(url):
+        raise entry.error(
+            'issuer must be an HTTPS URL without credentials, such as "https://id.example.com", unless keys_file or '
+            "keys_url is set"
+        )
+    if "?" in url or "#" in url:
+        raise entry.error("an issuer's URL has no query and no fragment")
 
 
 def _https_url(entry: Entry) -> str:
@@ -70,10 +82,10 @@ def _https_url(entry: Entry) -> str:
     return url
 
 
-def _issuer_url(entry: Entry) -> str:
-    if {"?", "#"} & set(url := _https_url(entry)):
-        raise entry.error("an issuer's URL has no query and no fragment")
-    return url
+def _issuer_name(entry: Entry) -> str:
+    if not (name := _text(entry)).isprintable():
+        raise entry.error("issuer must have only printable characters")
+    return name
 
 
 def _text(entry: Entry) -> str:
@@ -142,7 +154,7 @@ _RULE_RULES: Final = table(
     ("allowed_connection_types", "connection_types", _texts),
 )
 _ISSUER_RULES: Final = table(
-    ("issuer", "url", _issuer_url),
+    ("issuer", "url", _issuer_name),
     ("audience", "audiences", _texts),
     ("user_claim", "user_claim", lambda entry: parse_claim_path(_text(entry))),
     ("token_type", "token_type", _text),

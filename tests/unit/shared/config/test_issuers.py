@@ -27,6 +27,7 @@ def with_rule(text):
         (config(VALID.replace("https", "http")), "must be an HTTPS URL"),
         (config(VALID.replace("//", "//user:secret@")), "without credentials"),
         (config(VALID.replace(".com", ".com/?a")), "no query"),
+        (config(VALID.replace("https://", "a\\n") + ", keys_file: a"), "only printable characters"),
         (config(VALID.replace("audience: nats,", "")), "needs an audience"),
         (config(VALID.replace("nats", '""')), "audience must not be empty"),
         (config(VALID.replace('{ account: "$G" }', "")), "needs a rule"),

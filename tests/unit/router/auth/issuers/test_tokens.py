@@ -237,7 +237,9 @@ def test_unusable_keys_are_skipped():
         {"kty": "oct", "k": "c2VjcmV0", "kid": "shared"},
         SigningKey("short", "RS256", rsa_bits=1024).jwk,
         private,
-        *(RSA.jwk | change for change in ({"use": "enc"}, {"key_ops": ["encrypt"]}, {"kid": []}, {"n": 1}, {"e": ""})),
+        *(RSA.jwk | change for change in ({"use": "enc"}, {"key_ops": ["encrypt"]}, {"kid": [1]}, {"n": 1}, {"e": ""})),
+        RSA.jwk | {"use": "x509-svid"},
+        RSA.jwk | {"alg": "Ed25519"},
         *(RSA.jwk | {"alg": name} for name in ("RSA-OAEP", "HS256", "none", "ES256", ["RS256"])),
         *(CURVE.jwk | change for change in ({"alg": "ES384"}, {"x": CURVE.jwk["y"]}, {"crv": None}, {"kty": []})),
         {},
@@ -246,3 +248,92 @@ def test_unusable_keys_are_skipped():
     with pytest.raises(KeySetError, match="no public signing key"):
         parse_key_set(json.dumps({"keys": unusable}).encode())
     assert len(parse_key_set(json.dumps({"keys": [*unusable, RSA.jwk]}).encode())) == 1
+
+
+def find_account(directory, **claims):
+    """Return the account of the login, or the text of its refusal."""
+    result = log_in(sign(**claims), directory)
+    return result.account.name if isinstance(result, Authorized) else result.log_text
+
+
+@pytest.mark.parametrize("name", ["scope", "scp"])
+def test_rule_matches_among_scopes(name):
+    directory = build_directory(
+        f"""{{ claims: {{ {name}: "audit read" }}, account: OFFICE }}
+            {{ claims: {{ {name}: write }}, account: SHOP, permissions: {{ publish: "s.{{{{{name}}}}}" }} }}
+            {{ account: "$G" }}"""
+    )
+    for scopes, account in (
+        ("write", "SHOP"),
+        ("openid write read", "SHOP"),
+        (["read", "write"], "SHOP"),
+        ("audit read", "OFFICE"),
+        ("read write audit", "OFFICE"),
+        ("openid write-draft", "$G"),
+        ("read\twrite", "$G"),
+        ("", "$G"),
+    ):
+        assert find_account(directory, **{name: scopes}) == account, scopes
+    assert log_in(sign(**{name: "read  write"}), directory).permissions.publish.allow == ("s.read", "s.write")
+
+
+def test_roles_may_be_the_keys_of_an_object():
+    directory = build_directory()
+    for granted in ({"17": "shop.example.com"}, ["17"], True):
+        assert find_account(directory, groups={"staff": True, "tills": granted}) == "SHOP"
+    for withheld in (False, None, {}, [], 0, "false"):
+        assert "no rule" in find_account(directory, groups={"staff": True, "tills": withheld})
+
+
+@pytest.mark.parametrize("marker", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}])
+def test_claim_that_the_provider_left_out_skips_no_rule(marker):
+    directory = build_directory(
+        """{ claims: { sub: ann }, account: OFFICE }
+           { claims: { groups: devices }, allowed_connection_types: [MQTT], account: OFFICE }
+           { claims: { groups: contractors, tid: shop }, account: SHOP }
+           { account: "$G" }"""
+    )
+    assert "has left the claim groups out" in find_account(directory, groups=None, tid="shop", **marker)
+    assert find_account(directory, groups=None, tid="shop") == "$G", "a user may have no groups"
+    assert find_account(directory, groups=None, tid="shop", sub="ann", **marker) == "OFFICE"
+    assert find_account(directory, groups=None, tid="other", **marker) == "$G", "its groups would change nothing"
+
+
+def test_access_token_of_cognito_needs_its_client_and_a_rule_for_it():
+    access = {"aud": None, "token_use": "access", "client_id": "nats"}
+    directory = build_directory("{ claims: { token_use: access }, account: SHOP }")
+    assert find_account(directory, **access) == "SHOP"
+    for change in ({"client_id": "billing"}, {"client_id": None}, {"aud": "billing"}, {"token_use": None}):
+        assert "audience" in find_account(directory, **access | change)
+    for_id_tokens = build_directory(f"{TILLS}, {{ claims: {{ token_use: access }}, account: OFFICE }}")
+    assert "must test token_use or client_id" in find_account(for_id_tokens, **access)
+
+
+@pytest.mark.parametrize(
+    "members",
+    [{"use": "jwt-svid", "alg": None}, {"d": None, "p": None, "x5c": [], "crv": ""}, {"use": None}, {"key_ops": []}],
+)
+def test_keys_as_providers_write_them(members):
+    keys = parse_key_set(json.dumps({"keys": [RSA.jwk | members]}).encode())
+    assert isinstance(log_in(RSA.sign(usual_claims(URL)), keys={URL: keys}), Authorized)
+
+
+@pytest.mark.parametrize(("in_key", "in_token"), list(product(("EdDSA", "Ed25519"), repeat=2)))
+def test_ed25519_has_two_names(in_key, in_token):
+    key = shared_key("edwards", "EdDSA")
+    keys = parse_key_set(json.dumps({"keys": [key.jwk | {"alg": in_key}]}).encode())
+    assert isinstance(log_in(key.sign(usual_claims(URL), alg=in_token), keys={URL: keys}), Authorized)
+
+
+@pytest.mark.parametrize("name", ["shop-cluster", "http://keycloak:8080/realms/shop"])
+@pytest.mark.parametrize("source", ["keys_file: keys", 'keys_url: "https://id.example.com/keys"'])
+def test_issuer_is_only_a_name_beside_its_keys(name, source):
+    issuer = f'{{ issuer: "{name}", audience: nats, {source}, rules: [{{ account: "$G" }}] }}'
+    directory = compile_directory(options(f"fleet {{ issuers: [{issuer}] }}"), synthetic_secret="A" * 8)
+    assert log_in(CURVE.sign(usual_claims(name)), directory, keys={name: KEYS[URL]}).issuer == name
+
+
+def test_user_in_the_account_of_a_callout_reads_no_logins():
+    callout = f"auth_callout {{ issuer: {Issuer('account').public}, auth_users: [app] }}"
+    directory = build_directory('{ account: "$G" }', rest=f"authorization {{ users: [{{ user: app }}], {callout} }}")
+    assert not compile_permissions(log_in(sign(), directory).permissions).can_subscribe(b"$SYS.REQ.USER.AUTH")
