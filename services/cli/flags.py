@@ -124,6 +124,10 @@ def _parse_bool(text: str, name: str) -> bool:
     raise _FlagError(f"invalid boolean value {quote(text)} for -{name}: parse error")
 
 
+def _parse_verify(text: str, name: str) -> bool | str:
+    return "optional" if text.lower() == "optional" else _parse_bool(text, name)
+
+
 def _parse_int(text: str, name: str) -> int:
     if not _INTEGER.fullmatch(text) or "__" in text or text.endswith("_"):
         raise _FlagError(f"invalid value {quote(text)} for flag -{name}: parse error")
@@ -183,7 +187,7 @@ def _build_flag_table() -> dict[str, _Flag]:
         ("tlscert", "tls_cert", _parse_string),
         ("tlskey", "tls_key", _parse_string),
         ("tlscacert", "tls_ca_cert", _parse_string),
-        ("tlsverify", "tls_verify", _parse_bool),
+        ("tlsverify", "tls_verify", _parse_verify),
         ("js jetstream", "jetstream", _parse_bool),
         ("routes", "routes", _parse_string),
         ("cluster cluster_listen", "cluster", _parse_string),
@@ -220,7 +224,7 @@ def _parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Any], Sequence[str
         flag = FLAGS.get(name)
         if flag is None:
             raise _FlagError(f"flag provided but not defined: -{name}")
-        if not has_value and flag.convert is _parse_bool:
+        if not has_value and flag.convert in (_parse_bool, _parse_verify):
             value = "true"
         elif not has_value:
             if index == len(arguments):

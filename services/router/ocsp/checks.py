@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias
+from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
 import trio
 from msgspec import Struct
@@ -24,8 +24,6 @@ from services.shared.wire.untrusted_json import InvalidJsonError
 
 if TYPE_CHECKING:
     from services.router.ocsp.responses import CertificateInfo
-
-_DEFAULTS: Final = OcspPeerOptions()
 
 
 class LinkInvalid(Struct, frozen=True, kw_only=True):
@@ -123,9 +121,9 @@ class OcspChecks:
             if not chain:
                 raise OcspError(f"{kind} peer missing TLS verified chains")
             if staples and server is None:
-                _check_staple(kind, chain, session.server_staple)
+                _check_staple(kind, chain, session.server_staple, own=staples[0])
             elif staples:
-                await self._ask_about_server(kind, chain, urls=staples[0].urls)
+                await self._ask_about_server(kind, chain, own=staples[0])
             if tls.ocsp_peer is not None:
                 await self._check_chain(kind, chain, tls.ocsp_peer, side="client" if server else "server")
         except (OcspError, TlsError) as error:
@@ -135,10 +133,11 @@ class OcspChecks:
         keys = (StapleKey(kind, files.cert_file) for files in tls.certificates)
         return [self._staples[key] for key in keys if key in self._staples]
 
-    async def _ask_about_server(self, kind: LinkKind, chain: Sequence[bytes], *, urls: Sequence[str]) -> None:
+    async def _ask_about_server(self, kind: LinkKind, chain: Sequence[bytes], *, own: StapleSettings) -> None:
         """Check an inbound route or gateway with its responder, because rustls cannot receive a client's staple."""
         link = _first_link(kind, chain)
-        if reason := await self._servers.check(link, _DEFAULTS, urls=urls or link.responders):
+        options = OcspPeerOptions(clock_skew_ns=own.clock_skew_ns)
+        if reason := await self._servers.check(link, options, urls=own.urls or link.responders):
             raise OcspError(f"{kind} peer not OCSP valid: {reason}")
 
     async def _check_chain(
@@ -201,7 +200,7 @@ def _first_link(kind: LinkKind, chain: Sequence[bytes]) -> ChainLink:
     return ChainLink(chain[0], issuer=chain[1])
 
 
-def _check_staple(kind: LinkKind, chain: Sequence[bytes], staple: bytes) -> None:
+def _check_staple(kind: LinkKind, chain: Sequence[bytes], staple: bytes, *, own: StapleSettings) -> None:
     if not staple:
         raise OcspError(f"{kind} peer missing OCSP Staple")
     link, now_ns = _first_link(kind, chain), time.time_ns()
@@ -209,7 +208,7 @@ def _check_staple(kind: LinkKind, chain: Sequence[bytes], staple: bytes) -> None
         response = link.verify(staple, now_ns=now_ns)
     except OcspError as error:
         raise OcspError(f"failed to parse OCSP response from {kind} peer: {error}") from error
-    if not response.is_current(_DEFAULTS, now_ns=now_ns):
+    if not response.is_current(OcspPeerOptions(clock_skew_ns=own.clock_skew_ns), now_ns=now_ns):
         raise OcspError(f"OCSP staple from {kind} peer not current")
     if response.status != "good":
         raise OcspError(f"bad status for OCSP Staple from {kind} peer: {response.status}")

@@ -28,6 +28,7 @@ class StapleSettings(Struct, frozen=True, kw_only=True):
     leaf: bytes
     issuer: bytes
     urls: tuple[str, ...]
+    clock_skew_ns: int
     is_required: bool
     directory: str
     is_stored: bool
@@ -104,6 +105,7 @@ def compile_ocsp(options: Options, *, is_first_router: bool = True) -> OcspSetti
                     leaf=leaf,
                     issuer=_issuer(leaf, candidates, cert_file=files.cert_file, urls=ocsp.urls),
                     urls=ocsp.urls,
+                    clock_skew_ns=ocsp.clock_skew_ns,
                     is_required=ocsp.mode != "auto",
                     directory=options.store_dir and os.path.join(options.store_dir, "ocsp"),
                     is_stored=is_first_router and all(other.leaf != leaf for other in staples.values()),

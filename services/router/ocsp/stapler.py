@@ -21,7 +21,6 @@ from services.shared.telemetry.log import Logger
 from services.shared.wire.times import format_go_duration, rfc3339
 
 REQUEST_TIMEOUT_NS: Final = 30 * SECOND
-CLOCK_SKEW_NS: Final = 30 * SECOND
 REFRESH_MIN_NS: Final = SECOND
 REFRESH_MAX_NS: Final = 24 * 3600 * SECOND
 RETRY_NS: Final = 120 * SECOND
@@ -73,7 +72,7 @@ class Stapler:
         self._scope.cancel()
 
     def _usable(self) -> Response | None:
-        return self._response if self._response is not None and _is_current(self._response) else None
+        return self._response if self._response is not None and self._is_current(self._response) else None
 
     def _delay_ns(self) -> int:
         response = self._usable()
@@ -132,9 +131,16 @@ class Stapler:
 
     def _verify(self, der: bytes) -> Response:
         response = self._link.verify(der, now_ns=time.time_ns())
-        if not _is_current(response):
-            raise OcspError("the response has expired or is not yet valid")
+        if not self._is_current(response):
+            start, now = rfc3339(response.this_update_ns), rfc3339(time.time_ns())
+            end = "further notice" if response.next_update_ns is None else rfc3339(response.next_update_ns)
+            raise OcspError(f"the response is valid from {start} until {end}, and this server's time is {now}")
         return response
+
+    def _is_current(self, response: Response) -> bool:
+        now_ns = time.time_ns()
+        start_ns = response.this_update_ns - self._settings.clock_skew_ns
+        return start_ns <= now_ns <= (response.next_update_ns or now_ns)
 
     def _read_stored(self) -> Response | None:
         with suppress(OSError, OcspError), open(self._path, "rb") as file:
@@ -151,8 +157,3 @@ class Stapler:
                 await trio.to_thread.run_sync(write)
             except OSError as error:
                 self._log.warn(f"Failed to store the OCSP status of '{self._settings.cert_file}': {error}")
-
-
-def _is_current(response: Response) -> bool:
-    now_ns = time.time_ns()
-    return response.this_update_ns - CLOCK_SKEW_NS <= now_ns <= (response.next_update_ns or now_ns)

@@ -16,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
+from tests.kit.mqtt import mqtt_config, mqtt_port
 from tests.kit.ocsp_responder import Answer, OcspResponder
 from tests.kit.pki import CA, LOOPBACK, Issued, issue
 from tests.kit.raw_client import raw_client
@@ -265,3 +266,13 @@ async def test_leafnodes_check_each_other(
         else:
             await assert_linked(*servers)
             assert responder.requests(hub) and responder.requests(spoke)
+
+
+async def test_mqtt_listener_uses_its_own_ocsp_peer(responder: OcspResponder, tmp_path: Path) -> None:
+    own = issue("server", LOOPBACK, issuer=responder.root)
+    tls = own.tls_block(tmp_path, "verify: true, ocsp_peer { verify: true, ca_timeout: 9 }")
+    async with running_server(ServerKind.NATSFLEET, config=f"{mqtt_config(tls)}\nocsp_cache: false") as server:
+        context = responder.issue("client", answer=Answer(status="revoked")).context(tmp_path)
+        async with await trio.open_tcp_stream("127.0.0.1", mqtt_port(server)) as stream:
+            await trio.SSLStream(stream, context, server_hostname="127.0.0.1").do_handshake()
+            await eventually(lambda: "client not OCSP valid" in server.log_text())

@@ -204,3 +204,25 @@ async def test_route_from_nats_server(responder: OcspResponder, tmp_path: Path) 
     kinds = (ServerKind.NATSFLEET, ServerKind.NATS_SERVER)
     async with linked_pair(kinds, "route", listening=listening, dialing=dialing) as servers:
         await assert_linked(*servers)
+
+
+def test_own_response_needs_the_right_certificate_signer_and_time(responder: OcspResponder, tmp_path: Path) -> None:
+    for answer, reason in (
+        (Answer(about=issue("other", issuer=responder.root)), "about another certificate"),
+        (Answer(signer=issue("signer", issuer=responder.root)), "lacks the extended key usage"),
+        (Answer(valid_s=(200, 900)), "this server's time is"),
+    ):
+        tls = responder.issue("server", answer=answer).tls_block(tmp_path)
+        assert reason in expect_start_failure(ServerKind.NATSFLEET, config=f"{tls}\n{ALWAYS}")[1]
+
+
+async def test_allowed_clockskew_covers_own_staples_and_those_of_peers(
+    responder: OcspResponder, tmp_path: Path
+) -> None:
+    early, top = Answer(valid_s=(200, 900)), 'ocsp { mode: always, allowed_clockskew: "4m" }'
+    listening, dialing = (responder.issue(name, answer=early).tls_block(tmp_path) for name in ("one", "two"))
+    kinds = (ServerKind.NATSFLEET, ServerKind.NATSFLEET)
+    async with linked_pair(
+        kinds, "route", listening=listening, dialing=dialing, listening_top=top, dialing_top=top
+    ) as servers:
+        await assert_linked(*servers)

@@ -123,5 +123,6 @@ def _tls(flags: FlagOverrides) -> TlsOptions:
     return TlsOptions(
         certificates=(TlsCertificate(cert_file=flags.tls_cert, key_file=flags.tls_key),),
         ca_file=flags.tls_ca_cert or "",
-        verify=bool(flags.tls_verify),
+        verify=flags.tls_verify is True,
+        verify_if_given=flags.tls_verify == "optional",
     )

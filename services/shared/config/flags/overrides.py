@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from msgspec import Struct
 
 from services.shared.telemetry.redaction import repr_without
@@ -45,6 +47,6 @@ class FlagOverrides(Struct, frozen=True, kw_only=True):
     tls_cert: str | None = None
     tls_key: str | None = None
     tls_ca_cert: str | None = None
-    tls_verify: bool | None = None
+    tls_verify: bool | Literal["optional"] | None = None
 
     __repr__ = repr_without("password", "token", "cluster", "routes")

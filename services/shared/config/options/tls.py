@@ -25,10 +25,14 @@ class TlsFile(Struct, frozen=True):
 
 
 class OcspOptions(Struct, frozen=True, kw_only=True):
-    """The `ocsp` block, for stapling. `mode` is auto, must, always or never. `urls` override a certificate's own."""
+    """The `ocsp` block, for stapling. `mode` is auto, must, always or never. `urls` override a certificate's own.
+
+    `clock_skew_ns` applies to this server's responses and to those about its routes and gateways.
+    """
 
     mode: str = "auto"
     urls: tuple[str, ...] = ()
+    clock_skew_ns: int = 30 * SECOND
 
 
 class OcspPeerOptions(Struct, frozen=True, kw_only=True):

@@ -13,6 +13,8 @@ from services.shared.wire.quote import quote
 
 _MODES: Final = ("auto", "always", "must", "never")
 _CACHE_TYPES: Final = ("local", "none")
+_STAPLE_SKEW_NS_MAX: Final = 300 * SECOND
+"""Without quotes, `1m` is a million. The limit keeps that from turning the check off."""
 
 
 def parse_ocsp(entry: Entry) -> OcspOptions:
@@ -89,6 +91,13 @@ def _duration_ns(entry: Entry) -> int:
         raise entry.error(f"error parsing tls peer config, conversion error: {error}") from None
 
 
+def _staple_clock_skew(entry: Entry) -> int:
+    skew_ns = _duration_ns(entry)
+    if not 0 <= skew_ns <= _STAPLE_SKEW_NS_MAX:
+        raise entry.error('error parsing ocsp allowed_clockskew: it must be between 0 and "5m"')
+    return skew_ns
+
+
 def _save_interval(entry: Entry) -> int:
     return max(_duration_ns(entry), SECOND)
 
@@ -108,7 +117,9 @@ def _default_ttl(entry: Entry) -> int:
     return duration_ns if (duration_ns := _duration_ns(entry)) >= 0 else OcspPeerOptions().default_ttl_ns
 
 
-_STAPLING_RULES: Final = table(("mode", "mode", _mode), ("url urls", "urls", _urls))
+_STAPLING_RULES: Final = table(
+    ("mode", "mode", _mode), ("url urls", "urls", _urls), ("allowed_clockskew", "clock_skew_ns", _staple_clock_skew)
+)
 _CACHE_RULES: Final = table(
     ("type", "kind", _cache_type),
     ("local_store", "directory", _directory),
