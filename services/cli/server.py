@@ -121,12 +121,13 @@ def read_stored_accounts(directory: str, *, previous: Options | None = None, is_
     Set `is_relayed` if a separately started resolver sends the JWTs; its directory may not be visible to this process.
     """
     from services.shared.config.jwt.pushed_accounts import StoredJwts  # Lazy import: rarely needed.
-    from services.shared.files.jwt_store import read_jwt_files
+    from services.shared.files.jwt_store import read_deleted_jwts, read_jwt_files
 
     accounts = () if previous is None else previous.accounts
     active_jwts = {account.name: account.claims.jwt for account in accounts if account.claims is not None}
     tokens = read_jwt_files(directory) if directory else {}
-    return StoredJwts(tokens=active_jwts | tokens if is_relayed else tokens, active=active_jwts)
+    deleted = read_deleted_jwts(directory) if directory else {}
+    return StoredJwts(tokens=active_jwts | tokens if is_relayed else tokens, deleted=deleted, active=active_jwts)
 
 
 def _print_output(output: PrintAndExit) -> int:

@@ -21,9 +21,8 @@ from services.shared.identity.errors import SUPERSEDED, ClaimsError
 from services.shared.identity.jwt_validation import (
     ANY_KIND,
     Claims,
-    decode_unverified,
-    get_claim,
     get_strings,
+    read_issue_time_s,
     verify_jwt,
 )
 from services.shared.identity.nkeys import KeyKind, is_public
@@ -33,6 +32,10 @@ from services.shared.wire.json_text import encode_json
 STATUS_OK: Final = 200
 STATUS_ERROR: Final = 500
 UNKNOWN_ACCOUNT: Final = "n/a"
+_DELETE_MARK: Final = "-"
+"""Precedes the account in a line of a PACK response that has the request to delete it."""
+_WAS_DELETED: Final = "jwt was deleted, it must be re-issued"
+_WAS_REISSUED: Final = "jwt was re-issued after the delete"
 
 
 class ClaimsResult(Struct, frozen=True, kw_only=True):
@@ -96,9 +99,10 @@ class ClaimsHandler:
         return result if result.error else self.store_valid_jwt(token, account=result.account)
 
     def store_valid_jwt(self, token: str, *, account: str) -> ClaimsResult:
-        """Store a JWT that has passed `validate`, unless the account has a newer one."""
+        """Store a JWT that has passed `validate`, unless the account has a newer one or was deleted since."""
         if self.is_superseded(token, account=account):
-            return ClaimsResult(account=account, error=f"{self._profile.failed} - {SUPERSEDED}")
+            reason = _WAS_DELETED if self._store.find_deleted(account) else SUPERSEDED
+            return ClaimsResult(account=account, error=f"{self._profile.failed} - {reason}")
         try:
             changes = {account: token} if self._store.put(account, token) else {}
         except (StoreFullError, OSError) as error:
@@ -114,9 +118,14 @@ class ClaimsHandler:
         return results
 
     def is_superseded(self, token: str, *, account: str) -> bool:
-        """Anyone can keep a copy of an older JWT, and storing it would undo a revocation. A cache may evict a JWT in use."""
-        stored = self._store.tokens.get(account) or self._active_token(account)
-        if not stored or _read_issue_time_s(token) >= _read_issue_time_s(stored):
+        """Anyone can keep a copy of an older JWT, and storing it would undo a revocation or a delete."""
+        if deleted := self._store.find_deleted(account):
+            return read_issue_time_s(token) <= read_issue_time_s(deleted)
+        return self._has_jwt_after(read_issue_time_s(token), account=account)
+
+    def _has_jwt_after(self, time_s: int, *, account: str) -> bool:
+        stored = self._store.tokens.get(account) or self._active_token(account)  # A cache may evict a JWT in use.
+        if not stored or time_s >= read_issue_time_s(stored):
             return False  # This is the usual case, and needs no further check of a signature.
         current = _try_decode(stored)
         return current is not None and current.issuer in self._operators.issuers
@@ -130,9 +139,9 @@ class ClaimsHandler:
             if expected_account not in ("", account):
                 account = expected_account
                 raise ClaimsError("subject does not match jwt content")
-            if self._operators.strict and claims.issuer in self._operator_keys:
-                raise ClaimsError("operator requires issuer to be a signing key")
             if claims.issuer not in self._operators.issuers:
+                if claims.issuer in self._operator_keys:
+                    raise ClaimsError("operator requires issuer to be a signing key")
                 raise ClaimsError(self._profile.untrusted_issuer)
         except ClaimsError as error:
             return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
@@ -151,15 +160,23 @@ class ClaimsHandler:
         return encode_json({"data": self._store.unexpired(now_s=now_s), "server": self._server()})
 
     def pack(self, digest: bytes, *, now_s: int) -> list[bytes]:
-        """Return the PACK responses: all unexpired JWTs unless `digest` matches, then an empty terminator."""
+        """Return the PACK responses: the unexpired JWTs and the deletes unless `digest` matches, then an empty one."""
         if digest == self._store.digest():
             return [b""]
         tokens = self._store.tokens
-        return [*(f"{account}|{tokens[account]}".encode() for account in self._store.unexpired(now_s=now_s)), b""]
+        lines = [f"{account}|{tokens[account]}".encode() for account in self._store.unexpired(now_s=now_s)]
+        deleted = self._store.list_deleted() if digest else {}  # A tool sends no digest, and expects only accounts.
+        named = {record: self._list_deleted_by(record) for record in set(deleted.values())}
+        for account, record in deleted.items():
+            if account in named[record]:
+                lines.append(f"{_DELETE_MARK}{account}|{record}".encode())
+        return [*lines, b""]
 
     def merge(self, packed: str) -> Mapping[str, str]:
         """Merge one line of a peer's PACK response and return the changes. The more recently issued JWT wins."""
         account, _, token = packed.partition("|")
+        if account.startswith(_DELETE_MARK):
+            return self._merge_delete(account.removeprefix(_DELETE_MARK), token)
         if self._store.tokens.get(account) == token:
             return {}
         remote, local = _try_decode(token), _try_decode(self._store.tokens.get(account, ""))
@@ -167,9 +184,22 @@ class ClaimsHandler:
             local = None  # left over from a different operator
         if remote is None or remote.subject != account or (local is not None and local.issued_s > remote.issued_s):
             return {}
-        if local is not None and local.issued_s == remote.issued_s and local.token_id >= remote.token_id:
+        # The ID cannot break a tie, because nsc does not derive it from the account's claims.
+        if local is not None and local.issued_s == remote.issued_s and self._store.tokens[account] > token:
             return {}
         return self.store_jwt(token, expected_account=account).changes
+
+    def _merge_delete(self, account: str, request: str) -> Mapping[str, str]:
+        if self._store.find_deleted(account) == request or account not in self._list_deleted_by(request):
+            return {}
+        return self._delete_accounts((account,), request).changes
+
+    def _list_deleted_by(self, request: str) -> frozenset[str]:
+        """Return the accounts of a request to delete. One that this server would refuse has none."""
+        try:
+            return frozenset(self._validate_delete(verify_jwt(request, ANY_KIND)))
+        except ClaimsError:
+            return frozenset()
 
     def delete(self, token: str) -> ClaimsResult:
         """Delete the accounts listed in an operator-signed request."""
@@ -180,12 +210,19 @@ class ClaimsHandler:
             accounts = self._validate_delete(claims)
         except ClaimsError as error:
             return ClaimsResult(error=f"delete accounts request by {requester} failed - {error}")
+        return self._delete_accounts(accounts, token)
+
+    def _delete_accounts(self, accounts: Sequence[str], request: str) -> ClaimsResult:
+        requested_s = read_issue_time_s(request)
         failures: list[str] = []
         changes: dict[str, str] = {}
         for account in accounts:
+            if self._has_jwt_after(requested_s, account=account):
+                failures.append(_WAS_REISSUED)
+                continue
             try:
                 # A cache may have evicted the JWT of an active account.
-                if self._store.remove(account) or self._is_active(account):
+                if self._store.delete(account, request) or self._is_active(account):
                     changes[account] = ""
             except OSError as error:
                 failures.append(str(error))
@@ -213,14 +250,6 @@ class ClaimsHandler:
         if self.system_account in accounts:
             raise ClaimsError("not allowed to delete system account")
         return accounts
-
-
-def _read_issue_time_s(token: str) -> int:
-    """Return when a JWT claims to have been issued, or 0 if it is malformed."""
-    try:
-        return get_claim(decode_unverified(token), "iat", int)
-    except (ClaimsError, IndexError):
-        return 0
 
 
 def _try_decode(token: str) -> Claims | None:

@@ -45,7 +45,7 @@ from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.client_protocol import Message
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS
+from services.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
@@ -61,6 +61,8 @@ INITIAL_BACKOFF_S: Final = 0.5
 REQUIRED_INTERVAL_S: Final = 1.0
 """Interval between fetches of a missing account that the node itself needs."""
 _PACK: Final = "$SYS.REQ.CLAIMS.PACK"
+_PACK_OF_EACH_CLUSTER: Final = f"{CLUSTER_PREFIX}CLAIMS.PACK"
+"""Each cluster has its own queue group here. That of `_PACK` keeps a request in a cluster that has another resolver."""
 
 
 class Resolver:
@@ -79,6 +81,10 @@ class Resolver:
         self._inbox = f"_INBOX.{random.randbytes(11).hex()}"
         operators = plan.options.operators
         subjects = (*select_profile(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
+        self._pack_subjects = [_PACK]
+        if store.is_full and plan.options.gateway is not None and plan.options.gateway.name:
+            subjects += ((_PACK_OF_EACH_CLUSTER, f"cluster-{plan.options.gateway.name}"),)
+            self._pack_subjects.append(_PACK_OF_EACH_CLUSTER)
         self._dialer = LinkDialer(plan, log)
         self._link = RouterLink(self._dialer, subjects, on_connect=self._on_link_connected)
         log.on_internal_error = lambda: self._link.publish(INTERNAL_ERRORS, RESOLVER_ROLE.encode())
@@ -322,7 +328,7 @@ class Resolver:
                 self._respond(message, self._handler.lookup(account))
             case [_, _, "CLAIMS", "LIST"]:
                 self._respond(message, self._handler.list_accounts(now_s=int(time.time())))
-            case [_, _, "CLAIMS", "PACK"]:
+            case [*_, "CLAIMS", "PACK"]:
                 for piece in self._handler.pack(body, now_s=int(time.time())):
                     self._respond(message, piece)
             case _:
@@ -331,7 +337,9 @@ class Resolver:
 
     def _delete(self, request: str) -> ClaimsResult:
         result, directory = self._handler.delete(request), self._options.operators.directory
-        for account in result.changes.keys() & (() if directory is None else directory.preloaded):
+        if directory is None or self._store.remembers_deletes:
+            return result
+        for account in result.changes.keys() & directory.preloaded:
             self._log.warn(
                 f"Deleted account {account} is in resolver_preload and will return on reload or restart", About(account)
             )
@@ -361,7 +369,8 @@ class Resolver:
         while True:
             self._pack_received, self._link_connected = trio.Event(), trio.Event()
             self._pack_deadline = trio.current_time() + self._timeout_s
-            self._link.publish(_PACK, self._store.digest(), reply=self._inbox)
+            for subject in self._pack_subjects:
+                self._link.publish(subject, self._store.digest(), reply=self._inbox)
             with trio.move_on_after(self._timeout_s) as timeout:
                 await self._pack_received.wait()
             no_peers = timeout.cancelled_caught

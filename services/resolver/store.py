@@ -12,9 +12,9 @@ from typing import Final
 
 from services.shared.config.options.operators import ResolverDirectory
 from services.shared.files.atomic_write import fsync_directory
-from services.shared.files.jwt_store import delete_jwt_file, read_deleted_jwt, read_jwt_files, write_jwt_file
+from services.shared.files.jwt_store import delete_jwt_file, read_deleted_jwts, read_jwt_files, write_jwt_file
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import decode_unverified, get_claim
+from services.shared.identity.jwt_validation import decode_unverified, get_claim, read_issue_time_s
 
 DIGEST_BYTES: Final = 32
 SECOND_NS: Final = 1_000_000_000
@@ -33,6 +33,7 @@ class ClaimsStore:
         self._clock_s = clock_s
         self._last_used_s: dict[str, float] = {}
         self._tokens: dict[str, str] = {}
+        self._deleted: dict[str, str] = {}
         self._expires_s: dict[str, float] = {}
         self._digest = 0
         self._is_batching = False
@@ -43,6 +44,8 @@ class ClaimsStore:
         """Reread the directory to pick up external changes. May raise OSError."""
         if self._directory is not None:
             self._tokens = read_jwt_files(self._directory.path)
+            if self.remembers_deletes:
+                self._deleted = read_deleted_jwts(self._directory.path) | self._deleted
             self._expires_s.clear()
             self._digest = reduce(xor, map(_hash, self._tokens.values()), 0)
 
@@ -50,6 +53,12 @@ class ClaimsStore:
     def is_full(self) -> bool:
         """Whether the store is meant to hold every account."""
         return self._directory is not None and not self._directory.is_cache
+
+    @property
+    def remembers_deletes(self) -> bool:
+        """Whether a delete is soft, so that it leaves a record."""
+        directory = self._directory
+        return directory is not None and not directory.is_cache and not directory.deletes_files
 
     @property
     def tokens(self) -> Mapping[str, str]:
@@ -64,8 +73,15 @@ class ClaimsStore:
         return token
 
     def find_deleted(self, account: str) -> str:
-        """Return the JWT of a soft-deleted account, or an empty string. May raise OSError."""
-        return "" if self._directory is None else read_deleted_jwt(self._directory.path, account)
+        """Return the record of an account's delete, or an empty string. No JWT up to its issue time is valid any more.
+
+        It is the operator's request, or the account's last JWT if this process has not seen the request.
+        """
+        return "" if account in self._tokens else self._deleted.get(account, "")
+
+    def list_deleted(self) -> dict[str, str]:
+        """Return the records of deletes, by account."""
+        return {account: record for account, record in self._deleted.items() if account not in self._tokens}
 
     def unexpired(self, *, now_s: int) -> list[str]:
         """Return the accounts whose JWT has not expired. Signatures are checked where a JWT is used."""
@@ -126,13 +142,19 @@ class ClaimsStore:
             ]:
                 self.remove(account)
 
+    def delete(self, account: str, request: str) -> bool:
+        """Remove an account on the operator's request, and return whether it existed. May raise OSError."""
+        existed = self.remove(account)
+        if self.remembers_deletes and read_issue_time_s(request) >= read_issue_time_s(self.find_deleted(account)):
+            self._deleted[account] = request
+        return existed
+
     def remove(self, account: str) -> bool:
         """Remove an account and return whether it existed. May raise OSError."""
         if account not in self._tokens:
             return False
         if self._directory is not None:
-            hard_delete = self._directory.deletes_files or self._directory.is_cache
-            delete_jwt_file(self._directory.path, account, hard_delete=hard_delete)
+            delete_jwt_file(self._directory.path, account, hard_delete=not self.remembers_deletes)
         self._forget(account)
         return True
 

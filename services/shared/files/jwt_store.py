@@ -15,24 +15,28 @@ _DELETED: Final = ".deleted"
 
 def read_jwt_files(directory: str) -> dict[str, str]:
     """Return the JWTs by account. A missing directory has none; other failures raise OSError."""
+    return _read_files(directory, _SUFFIX)
+
+
+def read_deleted_jwts(directory: str) -> dict[str, str]:
+    """Return what soft deletes have left behind, by account. May raise OSError.
+
+    That is the account's last JWT. From 2.15.4 on, nats-server puts the request to delete it in its place.
+    """
+    return _read_files(directory, _SUFFIX + _DELETED)
+
+
+def _read_files(directory: str, suffix: str) -> dict[str, str]:
     tokens = {}
     try:
         names = sorted(os.listdir(directory))
     except FileNotFoundError:
         return {}
     for name in names:
-        account = name.removesuffix(_SUFFIX)
+        account = name.removesuffix(suffix)
         if account != name and is_public(account, KeyKind.ACCOUNT):
             tokens[account] = _read(os.path.join(directory, name))
     return tokens
-
-
-def read_deleted_jwt(directory: str, account: str) -> str:
-    """Return the JWT that a soft delete left behind, or an empty string. May raise OSError."""
-    try:
-        return _read(os.path.join(directory, account + _SUFFIX + _DELETED))
-    except FileNotFoundError:
-        return ""
 
 
 def _read(path: str) -> str:

@@ -28,6 +28,8 @@ INT_MAX: Final = (1 << 63) - 1
 ANY_KIND: Final = ""
 """Accepts any claim type. Used for JWTs that carry a request."""
 
+POST_QUANTUM_ALGORITHMS: Final = ("ML-DSA-44", "ML-DSA-65", "ML-DSA-87")
+"""nats-server supports these, and natsfleet does not."""
 _ALGORITHMS: Final = ("ed25519", "ed25519-nkey")
 _ISSUERS: Final = {
     "operator": (KeyKind.OPERATOR,),
@@ -200,10 +202,20 @@ def _get_list(claims: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
     return values
 
 
+def read_issue_time_s(token: str) -> int:
+    """Return when a JWT claims to have been issued, or 0 if it is malformed."""
+    try:
+        return get_claim(decode_unverified(token), "iat", int)
+    except (ClaimsError, IndexError):
+        return 0
+
+
 def _check_header(header: Mapping[str, Any]) -> None:
     token_type, algorithm = get_claim(header, "typ", str), get_claim(header, "alg", str)
     if token_type.upper() != "JWT":
         raise ClaimsError(f"not supported type {quote(token_type)}")
+    if algorithm in POST_QUANTUM_ALGORITHMS:
+        raise ClaimsError(f"the post-quantum algorithm {algorithm} is not supported; sign with an Ed25519 key")
     if algorithm.lower() not in _ALGORITHMS:
         raise ClaimsError(f"unexpected {quote(algorithm)} algorithm")
 

@@ -149,7 +149,7 @@ async def test_old_jwt_cannot_undo_an_update_or_delete(server: Server, web: http
     assert statuses == [200, 200, 409, 200]
     async with AsyncExitStack() as stack:
         system = await JetStreamClient(await connect_as(stack, server, SYSTEM)).open()
-        delete = OPERATOR.issue(OPERATOR.public, {"accounts": [account.public]})
+        delete = OPERATOR.issue(OPERATOR.public, {"accounts": [account.public]}, iat=6)
         assert "data" in (await system.request("$SYS.REQ.CLAIMS.DELETE", delete.encode())).json()
     assert [(await post(web, account, jwt_issued_at(account, at_s))).status_code for at_s in (6, 7)] == [409, 200]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -13,8 +14,16 @@ import trio
 
 from tests.kit.clusters import PAIRS, cluster_config, clustered_pair, pair_name
 from tests.kit.eventually import eventually
+from tests.kit.gateway_peer import gateway_config, gateway_port
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jwts import UNLIMITED_ACCOUNT, Issuer, account_jwt, full_resolver_config, user_jwt
+from tests.kit.jwts import (
+    UNLIMITED_ACCOUNT,
+    Issuer,
+    account_jwt,
+    full_resolver_config,
+    resolver_preload_config,
+    user_jwt,
+)
 from tests.kit.paused_thread import are_stopped
 from tests.kit.raw_client import Message, RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
@@ -205,3 +214,47 @@ async def test_update_missed_during_a_router_restart_is_fetched_at_once() -> Non
         finally:
             os.kill(router, signal.SIGKILL)
         await eventually(lambda: stored.read_text() == newer, what="the missed update")
+
+
+async def test_preloaded_account_stays_deleted_after_a_reload_and_a_restart(tmp_path: Path) -> None:
+    account = Issuer("account")
+    config = full_resolver_config(OPERATOR, SYSTEM, more="allow_delete: true").replace("$FOLDER", str(tmp_path))
+    config = config.partition("resolver_preload")[0]
+    config += resolver_preload_config({key: account_jwt(key, OPERATOR) for key in (SYSTEM, account)})
+    async with running_server(ServerKind.NATSFLEET, config=config) as server, raw_client(server) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        assert await can_connect(server, account)
+        request = OPERATOR.issue(OPERATOR.public, {"accounts": [account.public]})
+        assert "data" in (await system.request("$SYS.REQ.CLAIMS.DELETE", request.encode())).json()
+        server.signal(signal.SIGHUP)
+        await eventually(lambda: "Reloaded server configuration" in server.log_text(), what="the reload")
+        assert not await can_connect(server, account)
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        assert not await can_connect(server, account)
+
+
+async def test_cluster_learns_through_a_gateway_what_all_its_servers_have_missed(tmp_path: Path) -> None:
+    added, deleted = Issuer("account"), Issuer("account")
+    config = full_resolver_config(OPERATOR, SYSTEM, more='interval: "1s", allow_delete: true')
+    request = OPERATOR.issue(OPERATOR.public, {"accounts": [deleted.public]}, iat=int(time.time()) + 60)
+    east_files = {f"{deleted.public}.jwt.deleted": request, f"{added.public}.jwt": account_jwt(added, OPERATOR)}
+    west_files = {f"{deleted.public}.jwt": account_jwt(deleted, OPERATOR)}
+    async with AsyncExitStack() as stack:
+
+        async def start(name: str, text: str, files: dict[str, str]) -> Server:
+            (tmp_path / name / "jwt").mkdir(parents=True)
+            for file, content in files.items():
+                (tmp_path / name / "jwt" / file).write_text(content)
+            text += config.replace("$FOLDER", str(tmp_path / name))
+            return await stack.enter_async_context(running_server(ServerKind.NATSFLEET, config=text))
+
+        def list_accounts(name: str) -> set[str]:
+            return {path.stem for path in (tmp_path / name / "jwt").glob("*.jwt")}
+
+        west = gateway_config(name="WEST")
+        first = await start("first", cluster_config(name="WEST") + west, west_files)
+        await start("second", cluster_config(name="WEST", routes=(first.port("cluster"),)) + west, {})
+        await eventually(lambda: deleted.public in list_accounts("second"), what="the servers to answer each other")
+        await start("east", gateway_config(name="EAST", remotes={"WEST": await gateway_port(first)}), east_files)
+        await eventually(lambda: list_accounts("first") == list_accounts("second") == {SYSTEM.public, added.public})
+        assert list_accounts("east") == {SYSTEM.public, added.public}

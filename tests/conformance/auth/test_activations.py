@@ -29,12 +29,14 @@ class Pair:
         self.exporter, self.importer = Issuer("account"), Issuer("account")
 
     async def push_exporter(self, **claims: Any) -> None:
-        await self._push(self.exporter, exports=[{"type": self._kind, "subject": "e", "token_req": True, **claims}])
+        await self.push(self.exporter, exports=[{"type": self._kind, "subject": "e", "token_req": True, **claims}])
 
-    async def push_importer(self, **period: int) -> None:
+    async def push_importer(self, signer: Issuer | None = None, **period: int) -> None:
         claims = {"type": "activation", "version": 2, "subject": "e", "kind": self._kind}
-        token = self.exporter.issue(self.importer.public, claims, **period)
-        await self._push(
+        if signer is not None:
+            claims["issuer_account"] = self.exporter.public
+        token = (signer or self.exporter).issue(self.importer.public, claims, **period)
+        await self.push(
             self.importer,
             imports=[{"type": self._kind, "subject": "e", "account": self.exporter.public, "token": token}],
         )
@@ -63,7 +65,7 @@ class Pair:
         client: RawClient = await self._dial(self.server)
         return await client.connect(jwt=user_jwt(USER, account), sig=USER.sign(client.info["nonce"]))
 
-    async def _push(self, account: Issuer, **claims: Any) -> None:
+    async def push(self, account: Issuer, **claims: Any) -> None:
         system = await JetStreamClient(await self.login(SYSTEM)).open()
         response = await system.request("$SYS.REQ.CLAIMS.UPDATE", account_jwt(account, OPERATOR, **claims).encode())
         assert response.json()["data"]["code"] == 200
@@ -120,3 +122,24 @@ async def test_inactive_import_is_reported_with_its_reason(dial: Dial) -> None:
         assert time.time() >= starts_s
         await pair.expect_log("is active")
         assert await pair.reasons() == []
+
+
+@pytest.mark.parametrize("kind", ["stream", "service"])
+async def test_import_follows_a_new_signing_key_and_a_renewed_exporter(dial: Dial, kind: str) -> None:
+    old, new = Issuer("account"), Issuer("account")
+    async with running_server(ServerKind.NATSFLEET, config=CONFIG) as server:
+        pair = Pair(server, dial, kind)
+        exports = [{"type": kind, "subject": "e", "token_req": True}]
+        await pair.push(pair.exporter, exports=exports, signing_keys=[old.public])
+        await pair.push_importer(signer=old)
+        await pair.connect()
+        assert await pair.flows()
+        await pair.push(pair.exporter, exports=exports, signing_keys=[new.public])
+        await eventually(pair.is_stopped)
+        await pair.push_importer(signer=new)
+        await eventually(pair.flows)
+
+        await pair.push(pair.exporter, exports=exports, signing_keys=[new.public], exp=1)
+        await pair.push(pair.exporter, exports=exports, signing_keys=[new.public])
+        await pair.connect()
+        await eventually(pair.flows)

@@ -16,7 +16,14 @@ from tests.conftest import Dial, StartServer
 from tests.kit.clusters import cluster_config
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block
-from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, resolver_preload_config, user_jwt
+from tests.kit.jwts import (
+    UNLIMITED_ACCOUNT,
+    Issuer,
+    account_jwt,
+    full_resolver_config,
+    resolver_preload_config,
+    user_jwt,
+)
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -230,7 +237,8 @@ async def test_signing_key_deletes_a_preloaded_account(server_kind: ServerKind, 
         await expect_rejected(server, dial, account)
         assert await send_request(system, LIST, "") == {"data": [SYSTEM.public]}
 
-        await send_request(system, UPDATE, account_jwt(account, signer, name="restored"))
+        claims = {"limits": UNLIMITED_ACCOUNT, "type": "account", "version": 2}
+        await send_request(system, UPDATE, signer.issue(account.public, claims, iat=int(time.time()) + 1))
         await connect_as(server, dial, account)
 
 

@@ -19,13 +19,14 @@ from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import verify_jwt
+from services.shared.identity.jwt_validation import read_issue_time_s, verify_jwt
 
 
 class StoredJwts(Struct, frozen=True, kw_only=True):
-    """JWTs by account: `tokens` from the resolver directory, and the previously `active` ones."""
+    """JWTs by account: `tokens` and `deleted` from the resolver directory, and the previously `active` ones."""
 
     tokens: Mapping[str, str] = field(default_factory=dict)
+    deleted: Mapping[str, str] = field(default_factory=dict)
     active: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -51,6 +52,9 @@ def with_pushed_accounts(options: Options, read_stored_jwts: ReadStoredJwts) -> 
         stored = read_stored_jwts(path)
     except OSError as error:
         raise FileError(f"dir needs to point to an accessible directory: {describe_os_error(error, path)}") from error
+    for name in known.keys() & (stored.deleted.keys() - stored.tokens.keys()):
+        if issued_s(known[name]) <= read_issue_time_s(stored.deleted[name]):
+            del known[name]
     # Only a full resolver is authoritative about deleted accounts.
     tokens = stored.tokens if operators.is_full else {**stored.active, **stored.tokens}
     requested = {*stored.active, *known, *find_exporters(known.values()), *accounts_named_by_links(options)}

@@ -46,14 +46,12 @@ class OperatorOptions(Struct, frozen=True, kw_only=True):
     """Trusted operators and the resolver. In operator mode, all accounts and users come from JWTs.
 
     `trusted_keys` come from the operator `jwts`; `bare_keys` are configured without a JWT. `preloads` are accounts
-    whose issuer has not been checked yet. With `directory` or `url`, more accounts are resolved at runtime. `strict`
-    requires JWTs to be signed with signing keys rather than identity keys.
+    whose issuer has not been checked yet. With `directory` or `url`, more accounts are resolved at runtime.
     """
 
     jwts: tuple[str, ...] = ()
     trusted_keys: tuple[str, ...] = ()
     bare_keys: tuple[str, ...] = ()
-    strict: bool = False
     system_account: str = ""
     resolver: str = ""
     directory: ResolverDirectory | None = None

@@ -91,6 +91,10 @@ def parse_auth_callout(entry: Entry) -> CalloutOptions:
     return options if options.account else replace(options, account=CalloutOptions().account)
 
 
+_POST_QUANTUM_CHARS_MIN: Final = 1000
+"""The public keys of ML-DSA and X-Wing have over 1,200 bytes."""
+
+
 def _issuer(entry: Entry) -> str:
     return _public_key(entry, KeyKind.ACCOUNT, expected="user to be a valid public account nkey")
 
@@ -101,6 +105,8 @@ def _xkey(entry: Entry) -> str:
 
 def _public_key(entry: Entry, kind: KeyKind, *, expected: str) -> str:
     key = string(entry)
+    if len(key) > _POST_QUANTUM_CHARS_MIN:
+        raise entry.error(f"Expected callout {expected}; post-quantum keys (ML-DSA and X-Wing) are not supported")
     if not is_public(key, kind):
         raise entry.error(f"Expected callout {expected}, got {'a seed' if key.startswith('S') else quote(key)}")
     return key

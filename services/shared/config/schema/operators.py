@@ -27,7 +27,14 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.syntax.values import Value
 from services.shared.identity.errors import ClaimsError, ClaimsRuleError
-from services.shared.identity.jwt_validation import Claims, extract_jwt, get_claim, get_strings, verify_jwt
+from services.shared.identity.jwt_validation import (
+    POST_QUANTUM_ALGORITHMS,
+    Claims,
+    extract_jwt,
+    get_claim,
+    get_strings,
+    verify_jwt,
+)
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.quote import quote
@@ -91,7 +98,6 @@ def parse_operators(entry: Entry) -> Fields:
         for operator in claims:
             _check_version(operator, entry)
             get_claim(operator.nats, "account_server_url", str)
-        strict = bool(claims) and get_claim(claims[0].nats, "strict_signing_key_usage", bool)
         keys = [key for operator in claims for key in _issuer_keys(operator)]
         system = next((name for operator in claims if (name := get_claim(operator.nats, "system_account", str))), "")
     except ClaimsError as error:
@@ -101,7 +107,6 @@ def parse_operators(entry: Entry) -> Fields:
     fields: dict[str, Any] = {
         "operators.jwts": tuple(tokens),
         "operators.trusted_keys": tuple(keys),
-        "operators.strict": strict,
     }
     return fields | ({"operators.system_account": system} if system else {})
 
@@ -114,6 +119,24 @@ def parse_trusted_keys(entry: Entry) -> tuple[str, ...]:
         if not is_public(key, KeyKind.OPERATOR):
             raise OptionError(f"trust key {quote(key)} required to be a valid public operator nkey", at=at)
     return tuple(keys)
+
+
+def check_allowed_algorithms(entry: Entry) -> Fields:
+    """Accept only a list that allows all that this server accepts, so that nothing has to be enforced."""
+    names = _strings(entry, "allowed_algorithms")
+    if not names:
+        raise entry.error("allowed_algorithms cannot be empty")
+    for name in names:
+        if name not in POST_QUANTUM_ALGORITHMS and name.lower() not in ("ed25519", "ed25519-nkey"):
+            raise entry.error(f"unsupported algorithm {quote(name)} in allowed_algorithms")
+    if "ed25519" not in map(str.lower, names):
+        raise entry.error(
+            'allowed_algorithms must include "ed25519": natsfleet has no post-quantum keys, and always accepts Ed25519 '
+            "in JWTs of versions 1 and 2"
+        )
+    if any(name in POST_QUANTUM_ALGORITHMS for name in names):
+        entry.context.ignored_options.append('ML-DSA in "allowed_algorithms" has no effect: it is not supported')
+    return {}
 
 
 def parse_resolver(entry: Entry) -> Fields:

@@ -155,6 +155,12 @@ def _trusted_keys(entry: Entry) -> tuple[str, ...]:
     return parse_trusted_keys(entry)
 
 
+def _allowed_algorithms(entry: Entry) -> Fields:
+    from services.shared.config.schema.operators import check_allowed_algorithms
+
+    return check_allowed_algorithms(entry)
+
+
 def _resolver(entry: Entry) -> Fields:
     from services.shared.config.schema.operators import parse_resolver
 
@@ -360,6 +366,7 @@ _RULES: Final = table(
     ("no_system_account no_system no_sys_acc", "no_system_account", boolean),
     ("operator operators root roots root_operator root_operators", "*", _operators),
     ("trusted trusted_keys", "operators.bare_keys", _trusted_keys),
+    ("allowed_algorithms", "*", _allowed_algorithms),
     ("resolver account_resolver accounts_resolver", "*", _resolver),
     ("resolver_tls", "operators.url_tls", _tls),
     ("resolver_preload", "operators.preloads", _preloads),
