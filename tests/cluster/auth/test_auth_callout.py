@@ -26,6 +26,7 @@ from tests.kit.clusters import PAIRS, clustered_pair, pair_name, wait_for_delive
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
+from tests.kit.jetstream import JetStreamClient
 from tests.kit.jwts import Issuer, account_jwt, user_jwt
 from tests.kit.leafnode_peer import leaf_peer, leaf_port
 from tests.kit.monitoring import get
@@ -268,3 +269,19 @@ async def test_account_updates_open_the_logins_to_no_user(dial: Dial) -> None:
         await service.client.publish("marker")
         for client in (earlier, admitted):
             assert (await client.expect_message()).subject == "marker"
+
+
+async def test_no_stream_stores_a_login(dial: Dial, login: Dial) -> None:
+    config = callout_config().replace("AUTH { users", "AUTH { jetstream: enabled, users")
+    async with running_server(OURS, config=config + 'jetstream { store_dir: "$FOLDER/js" }') as server:
+        service = await CalloutService(await login(server, **SERVICE_LOGIN)).open()
+        neighbour = await JetStreamClient(await service.admit(await dial(server), top={"aud": "AUTH"})).open()
+        await neighbour.api("STREAM.CREATE.ALL", name="ALL", subjects=["*.REQ.USER.AUTH"], no_ack=True)
+        await service.admit(await dial(server))
+        await neighbour.client.publish("marker.REQ.USER.AUTH")
+
+        async def list_subjects() -> set[str]:
+            info = await neighbour.api("STREAM.INFO.ALL", subjects_filter=">")
+            return set(info["state"].get("subjects", ()))
+
+        assert await eventually(list_subjects) == {"marker.REQ.USER.AUTH"}

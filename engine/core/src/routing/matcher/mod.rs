@@ -14,6 +14,9 @@ use crate::role_link::watches::Destination;
 use crate::subjects::reserved::{is_jetstream_subscription, SubjectScope, CLUSTER_PREFIX};
 use crate::subjects::sublist::{MatchResult, QueueGroup, Target};
 
+/// The requests of an auth callout have passwords. No stream gets them, because any user of the account may create one.
+const CALLOUT_REQUEST: &[u8] = b"$SYS.REQ.USER.AUTH";
+
 /// Prefix of JetStream API, ack and flow control subjects.
 const JETSTREAM_PREFIX: &[u8] = b"$JS.";
 
@@ -51,8 +54,12 @@ impl Matcher<'_> {
     /// Adds local subscriptions and interested servers in one sublist lookup.
     fn add_receivers(&self, account_id: u32, subject: &[u8], matched: &mut MatchResult) {
         let Some(account) = self.accounts.get(account_id) else { return };
+        let is_login = subject == CALLOUT_REQUEST;
         self.subs.for_each_match(account, subject, |sub, entry| {
             if !self.may_receive(matched.scope, entry) || is_claim(entry.queue.as_deref()) {
+                return;
+            }
+            if is_login && self.conns.get(entry.conn).is_some_and(|conn| conn.kind == ConnKind::JetStream) {
                 return;
             }
             match entry.weight {
