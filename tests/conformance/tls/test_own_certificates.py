@@ -12,6 +12,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
+from services.shared.config.pem import PemBlock
 from tests.kit.monitoring import get
 from tests.kit.pki import CA, LOOPBACK, Issued, PrivateKey, as_version_1, issue, signed_with_sha1
 from tests.kit.raw_client import raw_client
@@ -117,3 +118,26 @@ def test_check_and_start_name_the_same_cause(reason: str, tmp_path: Path) -> Non
     command = [*ServerKind.NATSFLEET.command(), "-t", "-c", str(tmp_path / "server.conf")]
     check = subprocess.run(command, capture_output=True, text=True, check=False)
     assert check.returncode != 0 and reason in check.stderr
+
+
+async def test_tls_library_judges_the_keys_that_cryptography_cannot_read(tmp_path: Path) -> None:
+    def encode_version_2(key: ed25519.Ed25519PrivateKey) -> bytes:
+        """Return PKCS 8 with the public key, as rcgen writes it."""
+        private = bytes.fromhex("3051020101300506032b657004220420") + key.private_bytes_raw()
+        return private + bytes.fromhex("812100") + key.public_key().public_bytes_raw()
+
+    def configure(der: bytes) -> str:
+        (tmp_path / "key").write_bytes(PemBlock(kind="PRIVATE KEY", der=der).encode())
+        (tmp_path / "chain").write_bytes(own.pem)
+        return f'tls {{ cert_file: "{tmp_path}/chain", key_file: "{tmp_path}/key" }}'
+
+    key = ed25519.Ed25519PrivateKey.generate()
+    own = issue("own", CA, LOOPBACK, key=key)
+    async with (
+        running_server(ServerKind.NATSFLEET, config=configure(encode_version_2(key))) as server,
+        raw_client(server, tls=own.context(tmp_path)) as client,
+    ):
+        await client.connect()
+    for der in (encode_version_2(ed25519.Ed25519PrivateKey.generate()), b"damaged"):
+        code, output = expect_start_failure(ServerKind.NATSFLEET, config=configure(der))
+        assert code != 0 and "private key" in output

@@ -15,7 +15,6 @@ from services.shared.config.errors import OptionError, describe_os_error
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
 from services.shared.config.pem import PemError
-from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
 from services.shared.config.schema.ocsp import parse_ocsp_peer
 from services.shared.config.schema.rules import (
     Entry,
@@ -120,6 +119,9 @@ def _build(entry: Entry, fields: Fields) -> TlsOptions:
 
 def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:
     """Check the referenced files and return `options` with their contents. Raise TlsFileError on failure."""
+    # Lazy import: it loads cryptography, which only a `tls` block needs.
+    from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
+
     files: list[TlsFile] = []
     count = len(options.certificates)
     for number, pair in enumerate(options.certificates, start=1):

@@ -59,9 +59,11 @@ def test_corrupt_files_raise_key_pair_error(noise: bytes, kind: str) -> None:
     import base64
 
     pem = f"-----BEGIN {kind}-----\n".encode() + base64.b64encode(noise) + f"\n-----END {kind}-----\n".encode() + noise
-    for certificate, key in ((pem, FILES["ec.key"]), (FILES["ec.crt"], pem)):
+    with pytest.raises(KeyPairError):
+        check_key_pair(certificate_pem=pem, key_pem=FILES["ec.key"])
+    if kind != "PRIVATE KEY":  # The TLS library judges the content of a key.
         with pytest.raises(KeyPairError):
-            check_key_pair(certificate_pem=certificate, key_pem=key)
+            check_key_pair(certificate_pem=FILES["ec.crt"], key_pem=pem)
 
 
 @given(st.data())
