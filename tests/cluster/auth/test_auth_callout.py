@@ -285,3 +285,15 @@ async def test_no_stream_stores_a_login(dial: Dial, login: Dial) -> None:
             return set(info["state"].get("subjects", ()))
 
         assert await eventually(list_subjects) == {"marker.REQ.USER.AUTH"}
+
+
+async def test_first_reply_decides_and_gives_the_user_its_tags(dial: Dial, login: Dial) -> None:
+    async with running_server(OURS, config=callout_config(), monitoring=True) as server:
+        service, client = await CalloutService(await login(server, **SERVICE_LOGIN)).open(), await dial(server)
+        request = await service.start_login(client)
+        for reply in (request.admit(top={"name": "bob"}, tags=["team:red"]), request.response(error="no"), b""):
+            await service.reply(request, reply)
+        await service.client.ping_pong()
+        await client.ping_pong()
+        (row,) = (await get(server, f"/connz?auth=1&cid={client.info['client_id']}")).json()["connections"]
+        assert (row["authorized_user"], row["tags"]) == ("bob", ["team:red"])
