@@ -12,14 +12,22 @@ from tests.kit.warm_starts import REPOSITORY
 from tests.topology.layouts import ACCOUNTS, remotes, start_hub
 
 
+async def publish_with_reply(js, subject, payload, reply):
+    """An imported API subject is an ordinary reply subject in the guest's account, and the others are reserved."""
+    await js.client.send(f"PUB {subject} {reply} {len(payload)}\r\n".encode() + payload + b"\r\n")
+    if reply.startswith("$JS."):
+        await js.client.expect_err(f'Permissions Violation for Publish with Reply of "{reply}"')
+    await js.client.ping_pong()
+
+
 async def delivery_to(js, subject):
     await js.create_consumer("JOBS", "C")
-    await js.client.publish("$JS.API.CONSUMER.MSG.NEXT.JOBS.C", b"1", reply=subject)
+    await publish_with_reply(js, "$JS.API.CONSUMER.MSG.NEXT.JOBS.C", b"1", subject)
 
 
 async def pull_status_to(js, subject):
     await js.create_consumer("JOBS", "C", deliver_policy="new")
-    await js.client.publish("$JS.API.CONSUMER.MSG.NEXT.JOBS.C", b'{"batch":1,"no_wait":true}', reply=subject)
+    await publish_with_reply(js, "$JS.API.CONSUMER.MSG.NEXT.JOBS.C", b'{"batch":1,"no_wait":true}', subject)
 
 
 async def push_to(js, subject):
@@ -29,11 +37,11 @@ async def push_to(js, subject):
 
 
 async def direct_get_to(js, subject):
-    await js.client.publish("$JS.API.DIRECT.GET.JOBS", b'{"seq":1}', reply=subject)
+    await publish_with_reply(js, "$JS.API.DIRECT.GET.JOBS", b'{"seq":1}', subject)
 
 
 async def publish_ack_to(js, subject):
-    await js.client.publish("JOBS.a", b"", reply=subject)
+    await publish_with_reply(js, "JOBS.a", b"", subject)
 
 
 async def republish_to(js, subject):
@@ -51,6 +59,8 @@ async def test_stream_output_never_executes_an_api_request(fleet, send, user, pr
         await js.publish("JOBS.a", b"")
         errors = (await owner.api("INFO"))["api"]["errors"]
         await send(js, f"{prefix}.STREAM.DELETE.LEDGER")
+        if send is push_to and user == "app":
+            errors += 1  # The consumer itself is refused.
         for _ in range(3):
             await js.publish("JOBS.marker", b"")
         assert (await owner.api("INFO"))["api"]["errors"] == errors

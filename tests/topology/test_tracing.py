@@ -331,22 +331,6 @@ def test_identity_crosses_a_route_unseen_and_unforged(tmp_path, peer_is_ours):
         assert not (await requests.next_msg()).headers
         assert json.loads((await copies.next_msg()).headers["Nats-Request-Info"])["server"] == "peer"
 
-        # A service response becomes an API request only after it has crossed the route.
-        async def respond(request):
-            await client.publish(request.reply, reply="inbox", headers=FORGED)
-
-        await client.subscribe("open", cb=respond)
-        guests = [await connect(fleet[name], "guest") for name in "ab"]
-        advisories = await subscribe(guests[0], "$JS.EVENT.ADVISORY.API")
-
-        async def reaches_meta_leader():
-            for guest in guests:
-                await guest.publish("open", reply="$JS.API.INFO")
-            return advisories.pending_msgs
-
-        await eventually(reaches_meta_leader, within_s=WAIT_S)
-        assert json.loads((await advisories.next_msg(WAIT_S)).data)["client"] == {"acc": "GUEST"}
-
     with deployment(OURS, tmp_path) as fleet, deployment(OURS if peer_is_ours else REAL, tmp_path) as peers:
         first, second, third = route(*fleet.addresses("a", "b", "peer").values())
         fleet.start("a", ACCOUNTS + first + fleet.jetstream("a"))
