@@ -23,7 +23,13 @@ from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.duplicates import Duplicates
 from services.router.leafnodes.outbound_handshake import LeafFailed
-from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions, check_leafnode, reject_leafnode
+from services.router.leafnodes.policy import (
+    LeafPolicy,
+    build_leaf_permissions,
+    check_leafnode,
+    list_unwanted,
+    reject_leafnode,
+)
 from services.router.leafnodes.protocol import (
     HubInfo,
     LeafConnect,
@@ -478,7 +484,7 @@ class LeafConnectHandler:
             incoming=None if granted is None else granted.publish,
             outgoing=None if granted is None else granted.subscribe,
             incoming_denied=(),
-            outgoing_denied=connect.deny_publish,
+            outgoing_denied=list_unwanted(connect, account.name),
             responses=granted,
         )
         blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)

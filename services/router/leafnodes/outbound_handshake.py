@@ -15,7 +15,14 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from services.router.leafnodes.protocol import LINE_BYTES_MAX, HubInfo, encode_compression_info, parse_hub_info
+from services.router.leafnodes.protocol import (
+    LINE_BYTES_MAX,
+    SPACES_IN_CLUSTER,
+    HubInfo,
+    encode_compression_info,
+    has_whitespace,
+    parse_hub_info,
+)
 from services.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
 from services.shared.cluster.links.handshake import (
     Handshake,
@@ -135,6 +142,8 @@ class OutboundHandshake(Handshake[LeafOutcome]):
             info = parse_hub_info(argument)
         except MalformedLineError as error:
             return LeafFailed(text=f"INFO: {error}")
+        if has_whitespace(info.cluster):
+            return LeafFailed(text=SPACES_IN_CLUSTER, err=SPACES_IN_CLUSTER)
         if self._hub is None:
             return self._on_initial_info(info)
         if self._awaiting_compressed_info:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from types import MappingProxyType
 from typing import Final
 
@@ -21,8 +22,9 @@ from services.router.auth.directory import (
     maps_certificates,
 )
 from services.router.auth.result import Rejected
-from services.router.leafnodes.protocol import LeafConnect
+from services.router.leafnodes.protocol import SPACES_IN_CLUSTER, LeafConnect, has_whitespace
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
 from services.shared.config.options.declarations import EdgeOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
 from services.shared.config.options.node import Options
@@ -38,7 +40,6 @@ SYSTEM_JETSTREAM_SUBJECTS: Final = (*JETSTREAM_SUBJECTS, "$JSC.>", "$NRG.>")
 """Subjects denied on a leafnode connection unless both sides share a JetStream domain."""
 
 _VERSION: Final = re.compile(r"v?([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})")
-SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
 RESERVED_CLUSTER: Final = "cluster name is reserved"
 SAME_CLUSTER: Final = "remote leafnode has same cluster name"
 WRONG_PORT: Final = "attempted to connect to leaf node port"
@@ -185,6 +186,19 @@ def build_leaf_permissions(
     )
 
 
+def list_unwanted(connect: LeafConnect, account: str) -> list[str]:
+    """Return the leafnode's `deny_imports`, which it has written from its own side. `account` is the local one.
+
+    A rule that cannot be expanded here is left to the leafnode, which checks what it receives.
+    """
+    names = AccountNames(own=connect.remote_account, leaf_remote=account)
+    unwanted = []
+    for entry in map(split_entry, connect.deny_publish):
+        with suppress(AccountHashError):
+            unwanted.append(f"{expand_hashes(entry.subject, names)} {entry.queue}".removesuffix(" "))
+    return unwanted
+
+
 def _without_queues(permission: SubjectPermission) -> SubjectPermission:
     """Apply a hub's subscribe permission to the messages that it sends. The hub enforces the rules for queue groups."""
     allow = permission.allow and tuple(split_entry(entry).subject for entry in permission.allow)
@@ -216,7 +230,7 @@ def check_leafnode(connect: LeafConnect, *, policy: LeafPolicy, cluster: str) ->
     """Return the first reason to reject the leafnode, in nats-server's order. `cluster` is the local cluster name."""
     if connect.lang:
         return reject_leafnode(CloseReason.INCORRECT_PORT, WRONG_PORT)
-    if " " in connect.cluster:
+    if has_whitespace(connect.cluster):
         return reject_leafnode(CloseReason.PROTOCOL_VIOLATION, SPACES_IN_CLUSTER)
     if connect.cluster == "_":
         return reject_leafnode(CloseReason.PROTOCOL_VIOLATION, RESERVED_CLUSTER)

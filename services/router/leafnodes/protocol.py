@@ -24,6 +24,7 @@ from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LEAF_PROTOCOL: Final = TRACING_PROTOCOL
 
+SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
 LINE_BYTES_MAX: Final = 64 << 10
 """Maximum length of an INFO or CONNECT line between servers."""
 
@@ -92,6 +93,11 @@ class ConnectCredentials(Struct, frozen=True, kw_only=True):
     sig: str = ""
 
     __repr__ = repr_without("password", "auth_token", "jwt", "sig")
+
+
+def has_whitespace(cluster: str) -> bool:
+    """Return whether a cluster name would split the lines on a route that name it as their origin."""
+    return any(character in cluster for character in " \t\r\n")
 
 
 def parse_hub_info(text: bytes) -> HubInfo:

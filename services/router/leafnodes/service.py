@@ -33,6 +33,7 @@ from services.router.listeners.accept import WaitingConnections, accept_loop
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.links.dial import ErrorReporting, Link
 from services.shared.cluster.routes.protocol import MalformedLineError
+from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_deny_rules
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.urls import LeafUrl, parse_leaf_url
 from services.shared.engine.native import ForwardingEngine
@@ -45,6 +46,7 @@ from services.shared.wire.edge import SITE_USER
 from services.shared.wire.go_json.fields import JsonObject
 
 ERROR_CHARS_MAX: Final = 200
+UNNAMED_ACCOUNT: Final = "the hub has not named its account, which a deny rule needs for {{account-hash-leaf-remote()}}"
 OFFER_TIMEOUT_S: Final = 3.0
 """A hub offers its JetStream as it accepts the connection, and says nothing if it has none to offer."""
 
@@ -246,7 +248,11 @@ class LeafnodeService:
 
         Return an event that is set on close, or a failure if it is rejected.
         """
-        remote, info = connector.remote, established.info
+        info = established.info
+        try:
+            remote = expand_deny_rules(connector.remote, AccountNames(leaf_remote=info.remote_account))
+        except AccountHashError:
+            return LeafFailed(text=UNNAMED_ACCOUNT, err=UNNAMED_ACCOUNT)
         peer = LeafPeer(
             cid=cid,
             ip=link.ip,

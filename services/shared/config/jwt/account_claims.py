@@ -8,6 +8,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
+from services.shared.config.account_hashes import (
+    AccountHashError,
+    AccountNames,
+    expand_export,
+    expand_hashes,
+    expand_import,
+)
 from services.shared.config.errors import ParseError
 from services.shared.config.jwt.account_rules import PERCENT, account_errors
 from services.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_activation, parse_sampling
@@ -105,8 +112,13 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
         raise ClaimsError(f"{quote(claims.subject)} is not an account public key")
     if errors := list(islice(account_errors(claims), ERRORS_MAX)):
         raise ClaimsRuleError(" ".join(errors))
-    exports, import_blocks = tuple(map(_export, get_objects(nats, "exports"))), get_objects(nats, "imports")
-    imports = tuple(map(_import, import_blocks))
+    import_blocks = get_objects(nats, "imports")
+    try:
+        exports = [expand_export(_export(block), claims.subject) for block in get_objects(nats, "exports")]
+        imports = [expand_import(_import(block), claims.subject) for block in import_blocks]
+        mappings = tuple(_mappings(get_claim(nats, "mappings", dict), AccountNames(own=claims.subject)))
+    except AccountHashError as error:
+        raise ClaimsRuleError(str(error)) from None
     tokens = [get_claim(block, "token", str) for block in import_blocks]
     limits = get_claim(nats, "limits", dict)
     claimed = AccountLimits(
@@ -122,7 +134,7 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
         jetstream=_tiered_jetstream(tiers)
         if (tiers := get_claim(limits, "tiered_limits", dict))
         else _jetstream(limits),
-        mappings=tuple(_mappings(get_claim(nats, "mappings", dict))),
+        mappings=mappings,
         stream_exports=tuple(export for export in exports if isinstance(export, StreamExport)),
         service_exports=tuple(export for export in exports if isinstance(export, ServiceExport)),
         stream_imports=tuple(imported for imported in imports if isinstance(imported, StreamImport)),
@@ -246,15 +258,16 @@ def _jetstream(limits: Mapping[str, Any]) -> AccountJetStream | None:
     )
 
 
-def _mappings(block: Mapping[str, Any]) -> Iterator[SubjectMapping]:
-    for source in block:
+def _mappings(block: Mapping[str, Any], names: AccountNames) -> Iterator[SubjectMapping]:
+    for key in block:
+        source = expand_hashes(key, names)
         destinations = tuple(
             MappingDestination(
-                subject=get_claim(to, "subject", str),
+                subject=expand_hashes(get_claim(to, "subject", str), names),
                 weight=get_claim(to, "weight", int) or PERCENT,
                 cluster=get_claim(to, "cluster", str),
             )
-            for to in get_objects(block, source)
+            for to in get_objects(block, key)
         )
         error = find_mapping_error(source=source, destinations=destinations)
         if error is not None:

@@ -15,6 +15,7 @@ from services.shared.config.schema.authorization import parse_users, register_us
 from services.shared.config.schema.mappings import parse_mappings
 from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
+    GLOBAL_ACCOUNT,
     Entry,
     SchemaContext,
     as_integer,
@@ -31,8 +32,6 @@ from services.shared.config.units import INT32_MAX
 from services.shared.identity.permissions import Permissions
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.wire.quote import quote
-
-GLOBAL_ACCOUNT: Final = "$G"
 
 
 def parse_account_trace(entry: Entry) -> AccountTrace | None:
@@ -137,7 +136,9 @@ def _check_name(name: str, value: Value) -> None:
 
 
 def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOptions:
+    context.account = name
     fields = read_block(block, _RULES, context)
+    context.account = GLOBAL_ACCOUNT
     default = fields.pop("default_permissions", None)
     account = apply_fields(AccountOptions(name=name), fields)
     if isinstance(default, Permissions):

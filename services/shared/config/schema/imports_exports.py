@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from services.shared.config.account_hashes import AccountHashError, expand_export, expand_import
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.imports_exports import (
@@ -58,9 +59,15 @@ def parse_exports(entry: Entry) -> Fields:
     for item in expect_list(entry.value, "Exports should be an array"):
         with entry.context.diagnostics.collecting():
             export = _export(expect_map(item, "Export Items should be a map with type entry"), entry.context)
+            if export is None:
+                continue
+            try:
+                export = expand_export(export, entry.context.account)
+            except AccountHashError as error:
+                raise OptionError(f"Error adding export {quote(export.subject)}: {error}", at=item.at) from None
             if isinstance(export, ServiceExport):
                 services.append(export)
-            elif export is not None:
+            else:
                 streams.append(export)
     return {"stream_exports": tuple(streams), "service_exports": tuple(services)}
 
@@ -72,10 +79,16 @@ def parse_imports(entry: Entry) -> Fields:
     for item in expect_list(entry.value, "Imports should be an array"):
         with entry.context.diagnostics.collecting():
             imported = _import(expect_map(item, "Import Items should be a map with type entry"), entry.context)
+            if imported is None:
+                continue
+            try:
+                imported = expand_import(imported, entry.context.account)
+            except AccountHashError as error:
+                raise OptionError(f"Error adding import {quote(imported.subject)}: {error}", at=item.at) from None
             if isinstance(imported, ServiceImport):
                 _check_duplicate(imported, services, item)
                 services[imported.account, imported.to] = imported
-            elif imported is not None:
+            else:
                 streams.append(imported)
     return {"stream_imports": tuple(streams), "service_imports": tuple(services.values())}
 

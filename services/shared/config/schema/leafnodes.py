@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
+from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_deny_rules
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.cluster import CompressionOptions
@@ -22,6 +23,7 @@ from services.shared.config.options.tls import TlsOptions
 from services.shared.config.schema.links import UrlRules
 from services.shared.config.schema.permissions import parse_subjects
 from services.shared.config.schema.rules import (
+    GLOBAL_ACCOUNT,
     Entry,
     SchemaContext,
     as_map,
@@ -136,7 +138,10 @@ def _remote(element: Value, context: SchemaContext) -> RemoteOptions:
         _check_tunnel(remote, at=element)
     if remote.credentials and remote.nkey_seed:
         raise OptionError("Remote leafnode can not have both creds and nkey defined", at=element.at)
-    return remote
+    try:
+        return expand_deny_rules(remote, AccountNames(own=remote.account or GLOBAL_ACCOUNT, leaf_remote=None))
+    except AccountHashError as error:
+        raise OptionError(f"invalid deny_imports or deny_exports for a remote: {error}", at=element.at) from None
 
 
 def _check_tunnel(remote: RemoteOptions, *, at: Value) -> None:

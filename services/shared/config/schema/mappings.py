@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.accounts import MappingDestination, SubjectMapping
@@ -29,23 +30,32 @@ _WEIGHT = re.compile(r"[+-]?[0-9]{1,18}")
 def parse_mappings(entry: Entry) -> tuple[SubjectMapping, ...]:
     """Parse a `mappings` block. A source maps to one destination or to several weighted ones."""
     parsed: list[SubjectMapping] = []
-    for source, value in as_map(entry.value).items():
+    for key, value in as_map(entry.value).items():
         with entry.context.diagnostics.collecting():
+            source = _expand(key, value, entry.context)
             if not is_valid_subject(source):
                 raise entry.error(f"Subject {quote(source)} is not a valid subject")
             parsed.append(_mapping(source, value, entry.context))
     return tuple(parsed)
 
 
+def _expand(subject: str, value: Value, context: SchemaContext) -> str:
+    try:
+        return expand_hashes(subject, AccountNames(own=context.account))
+    except AccountHashError as error:
+        raise OptionError(f"Error adding mapping for {quote(subject)} : {error}", at=value.at) from None
+
+
 def _mapping(source: str, value: Value, context: SchemaContext) -> SubjectMapping:
     match value.data:
         case str():
-            error = find_transform_error(source=source, destination=value.data)
+            destination = _expand(value.data, value, context)
+            error = find_transform_error(source=source, destination=destination)
             if error is not None:
                 raise OptionError(
                     f"Error adding mapping for {quote(source)} to {quote(value.data)} : {error}", at=value.at
                 )
-            return SubjectMapping(source=source, destinations=(MappingDestination(subject=value.data),))
+            return SubjectMapping(source=source, destinations=(MappingDestination(subject=destination),))
         case dict():
             elements = [value]
         case list():
@@ -72,6 +82,10 @@ def _destination(value: Value, context: SchemaContext) -> MappingDestination:
     return apply_fields(MappingDestination(subject=""), fields)
 
 
+def _subject(entry: Entry) -> str:
+    return _expand(string(entry), entry.value, entry.context)
+
+
 def _weight(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, str):
@@ -89,7 +103,7 @@ def _weight(entry: Entry) -> int:
 
 
 _RULES: Final = table(
-    ("destination dest", "subject", string),
+    ("destination dest", "subject", _subject),
     ("weight", "weight", _weight),
     ("cluster", "cluster", string),
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.schema.rules import (
@@ -26,7 +27,7 @@ from services.shared.identity.permissions import (
     ResponsePermission,
     SubjectPermission,
 )
-from services.shared.subjects.permission_entries import find_entry_error
+from services.shared.subjects.permission_entries import find_entry_error, split_entry
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.quote import quote
 
@@ -77,9 +78,20 @@ def _direction(entry: Entry, *, queues: bool) -> SubjectPermission | None:
         if name in origins:
             warn_replaced(Entry(key, value, entry.context), origins[name])
         lists[name], origins[name] = _subjects(value, queues=queues), value
+        if name == "deny":
+            _refuse_account_hashes(lists[name], value)
     if not lists:
         return None
     return SubjectPermission(allow=lists.get("allow"), deny=lists.get("deny", ()))
+
+
+def _refuse_account_hashes(denied: tuple[str, ...], value: Value) -> None:
+    """The functions are not replaced in permissions, so such a rule would deny nothing."""
+    for text in denied:
+        try:
+            expand_hashes(split_entry(text).subject, AccountNames())
+        except AccountHashError as error:
+            raise OptionError(f"Error in the deny rule {quote(text)}: {error}", at=value.at) from None
 
 
 def _subjects(value: Value, *, queues: bool) -> tuple[str, ...]:

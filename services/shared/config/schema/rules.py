@@ -30,6 +30,7 @@ from services.shared.wire.quote import quote
 
 _PORT = re.compile(r"[+-]?[0-9]{1,18}")
 DEFAULT_HOST: Final = "0.0.0.0"
+GLOBAL_ACCOUNT: Final = "$G"
 _MULTIPLE_FIELDS: Final = "*"
 _WRITE_TIMEOUTS: Final = ("default", "close", "retry")
 
@@ -44,6 +45,7 @@ class SchemaContext:
         self.nkeys: set[str] = set()
         self.single_identity = ""  # "single user/pass" or "token", if the authorization block sets one.
         self.store_dir_seen = False
+        self.account = GLOBAL_ACCOUNT  # The account whose block is being read.
         self.ignored_options: list[str] = []
         self.replacements: list[str] = []  # Warnings about options that another spelling or option overrides.
 
