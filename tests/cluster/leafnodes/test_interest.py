@@ -131,7 +131,6 @@ ISOLATED = {
 @parametrize_hub_and_leaf
 @pytest.mark.parametrize("mode", sorted(ISOLATED))
 async def test_isolated_leafnodes_do_not_share_interest(kinds: Kinds, mode: str) -> None:
-    """Isolation hides interest but does not block messages."""
     hub, remote = ISOLATED[mode]
     async with sibling_leafnodes(kinds, hub=hub, remote=remote) as (wire, at_hub, _, at_sibling):
         await at_sibling.subscribe("east", sid="1")
@@ -139,7 +138,7 @@ async def test_isolated_leafnodes_do_not_share_interest(kinds: Kinds, mode: str)
         await at_hub.subscribe("south", sid="1")
         await wire.wait_for_line(LISTENER, b"LS+ south")
         assert b"LS+ east" not in wire.lines(LISTENER)
-        await wire.connections[0].send_as(DIALLER, b"LMSG east 1\r\nz\r\n")
+        await at_hub.publish("east", b"z")
         await at_sibling.expect(b"MSG east 1 1\r\nz\r\n")
 
 

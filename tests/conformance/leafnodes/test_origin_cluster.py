@@ -7,6 +7,7 @@ import json
 from tests.conftest import Dial, StartServer
 from tests.kit.leafnode_peer import LeafPeer, leaf_peer
 from tests.kit.route_peer import RoutePeer, route_peer
+from tests.kit.servers import ServerKind
 
 CONFIG = """
 server_name: hub
@@ -82,7 +83,7 @@ async def test_legacy_route_gets_plain_interest(shared_server: StartServer) -> N
         assert await read_interest(peer, b"o.m", 2) == [b"RS+ X o.m", b"RS- X o.m"]
 
 
-async def test_messages_carry_origin_cluster(shared_server: StartServer) -> None:
+async def test_messages_carry_origin_cluster(shared_server: StartServer, server_kind: ServerKind) -> None:
     server = shared_server(CONFIG)
     async with route_peer(server) as peer, leaf_peer(server) as leaf, leaf_peer(server) as standalone:
         await peer.join("HEARS", **CAPABILITIES)
@@ -101,7 +102,9 @@ async def test_messages_carry_origin_cluster(shared_server: StartServer) -> None
         assert await peer.message() == (b"LMSG K X m.a rep 12 13", b"NATS/1.0\r\n\r\n5")
         await standalone.join("lone")
         await standalone.send(b"LMSG m.a 1\r\n6\r\n")
-        assert await peer.message() == (b"RMSG X m.a 1", b"6")
+        # nats-server names the origin `_` from 2.15.4 on.
+        line = b"LMSG _ X m.a 0 1" if server_kind is ServerKind.NATSFLEET else b"RMSG X m.a 1"
+        assert await peer.message() == (line, b"6")
 
 
 async def test_traffic_is_not_echoed_to_origin_cluster(shared_server: StartServer) -> None:

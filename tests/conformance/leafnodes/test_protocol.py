@@ -264,7 +264,6 @@ async def test_jetstream_subjects_are_not_forwarded(shared_server: StartServer, 
 
 
 async def test_isolate_leafnode_interest(server_kind: ServerKind, dial: Dial) -> None:
-    """Isolation hides interest but does not block messages."""
     config = OPEN.replace("listen:", "isolate_leafnode_interest: true, listen:")
     async with running_server(server_kind, config=config) as server, leaf_peer(server) as one, leaf_peer(server) as two:
         client = await (await dial(server)).connect()
@@ -276,7 +275,7 @@ async def test_isolate_leafnode_interest(server_kind: ServerKind, dial: Dial) ->
         await client.ping_pong()
         assert await one.interest(b"south") == b"LS+ south"
         assert b"LS+ east" not in await one.read_until_pong()
-        await one.send(b"LMSG east 1\r\nz\r\n")
+        await client.publish("east", b"z")
         assert await two.message() == (b"LMSG east 1", b"z")
 
 

@@ -5,7 +5,10 @@ use crate::connections::{Connections, Sub};
 use crate::protocol::ConnKind;
 
 /// Counts by `interest_key`.
-pub(crate) type InterestCounts = SplitMap<Box<[u8]>, u32>;
+pub(crate) type InterestCounts = SplitMap<Box<[u8]>, u64>;
+
+/// The largest queue weight that a peer reads. It closes the connection on a number of ten digits.
+const WEIGHT_MAX: u64 = 999_999_999;
 
 /// A subscription, which may have been removed already.
 #[derive(Clone, Copy)]
@@ -73,10 +76,10 @@ pub(crate) fn split_interest(key: &[u8]) -> (&[u8], Option<&[u8]>) {
 }
 
 /// Changes the count of `key` by `delta`, and removes it at zero. Returns the count before and after.
-pub(crate) fn adjust_count(counts: &mut InterestCounts, key: &[u8], delta: i64) -> (u32, u32) {
+pub(crate) fn adjust_count(counts: &mut InterestCounts, key: &[u8], delta: i64) -> (u64, u64) {
     let known = counts.get_mut(key);
     let before = known.as_deref().copied().unwrap_or(0);
-    let count = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
+    let count = before.saturating_add_signed(delta);
     match known {
         Some(_) if count == 0 => drop(counts.remove(key)),
         Some(known) => *known = count,
@@ -102,7 +105,7 @@ pub(crate) fn push_interest<'a>(
     verb: &[u8],
     names: impl IntoIterator<Item = &'a [u8]>,
     (subject, queue): (&'a [u8], Option<&'a [u8]>),
-    count: u32,
+    count: u64,
 ) {
     out.extend_from_slice(verb);
     out.push(if count == 0 { b'-' } else { b'+' });
@@ -112,7 +115,7 @@ pub(crate) fn push_interest<'a>(
     }
     if count > 0 && queue.is_some() {
         out.push(b' ');
-        out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
+        out.extend_from_slice(itoa::Buffer::new().format(count.min(WEIGHT_MAX)).as_bytes());
     }
     out.extend_from_slice(b"\r\n");
 }

@@ -70,7 +70,7 @@ impl RouteInterest {
         tables.filter(move |&(source, _)| Origin::seen_by(conn, source) == Some(origin))
     }
 
-    fn count(&self, conn: &Conn, origin: Origin, key: &[u8]) -> u32 {
+    fn count(&self, conn: &Conn, origin: Origin, key: &[u8]) -> u64 {
         let counts = self.merged_as(conn, origin).filter_map(|(_, table)| table.get(key));
         counts.fold(0, |sum, &count| sum.saturating_add(count))
     }
@@ -324,7 +324,7 @@ impl Routes {
         change: &InterestChange<'_>,
     ) {
         let &InterestChange { source, interest: (account_id, subject, queue), ref key, before, after } = change;
-        let delta = i64::from(after) - i64::from(before);
+        let added = after.saturating_sub(before);
         let Some(tables) = self.interest.get(account_id as usize) else { return };
         let Some(account) = accounts.get(account_id).filter(|account| !account.name.is_empty()) else { return };
         let scope = account.subject_scope(subject);
@@ -338,7 +338,7 @@ impl Routes {
             let Some(origin) = Origin::seen_by(conn, source) else { continue };
             let count = tables.count(conn, origin, key);
             // A peer that is still getting all interest may not have got that of the key's other sources.
-            let is_new = i64::from(count) <= delta || (conn.is_advertising && before == 0);
+            let is_new = count <= added || (conn.is_advertising && before == 0);
             // A claim has no weight. Announcing a lower one would renew a claim that has been suspended.
             if (queue.is_some() && !is_claim(queue)) || count == 0 || is_new {
                 let mut line = Vec::with_capacity(account.name.len() + subject.len() + 32);
@@ -354,8 +354,8 @@ pub(crate) struct InterestChange<'a> {
     source: InterestSource,
     interest: InterestRef<'a>,
     key: Vec<u8>,
-    before: u32,
-    after: u32,
+    before: u64,
+    after: u64,
 }
 
 impl InterestChange<'_> {
@@ -379,7 +379,7 @@ fn push_route_interest(
     conn: &Conn,
     (account, origin): (&Account, Origin),
     (subject, queue): (&[u8], Option<&[u8]>),
-    count: u32,
+    count: u64,
 ) {
     let (verb, cluster) = match origin {
         Origin::Local => (b"RS", None),

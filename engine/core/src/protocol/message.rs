@@ -15,6 +15,8 @@ pub(crate) struct Message<'a> {
     pub from_kind: ConnKind,
     /// `Conn::site` of the originating leafnode connection; 0 if there is none.
     pub cluster: u32,
+    /// The message has entered this cluster over a leafnode connection, which may be one without a cluster.
+    pub is_from_leafnode: bool,
     /// Queue groups listed by the sending server. `None` delivers to all groups.
     pub queue_filter: Option<&'a [u8]>,
     pub echo: bool,
@@ -48,6 +50,7 @@ impl<'a> Message<'a> {
             from_cid: 0,
             from_kind,
             cluster: 0,
+            is_from_leafnode: false,
             queue_filter: None,
             is_stream_output: false,
             echo: true,
@@ -80,6 +83,7 @@ impl<'a> Message<'a> {
             push_tail(scratch, p.reply, p.sizes, p.body);
         }
         Self {
+            is_from_leafnode: from_kind.is_leaf() || !p.origin.is_empty(),
             queue_filter: Some(p.queues),
             echo: false,
             reply: p.reply,

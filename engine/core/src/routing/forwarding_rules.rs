@@ -88,10 +88,18 @@ pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget,
         _ => marks_for(message, conn) > 0,
     };
     let is_echo = peer.conn == message.from && !may_return();
-    if conn.closing.is_some() || is_echo || (peer.kind.is_leaf() && returns_to_origin(conn, message, peer)) {
+    if conn.closing.is_some() || is_echo {
+        return false;
+    }
+    if peer.kind.is_leaf() && (returns_to_origin(conn, message, peer) || is_isolated_from(conn, message)) {
         return false;
     }
     is_permitted(conn, prefix)
+}
+
+/// An isolated leafnode gets no message of another leafnode, unless a service import has brought it.
+fn is_isolated_from(conn: &Conn, message: &Message<'_>) -> bool {
+    conn.admission.leaf.isolated && message.is_from_leafnode && !message.is_imported
 }
 
 /// Whether a leafnode connection leads back to the cluster that a message came from.

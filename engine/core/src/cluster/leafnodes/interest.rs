@@ -230,7 +230,7 @@ impl Leafnodes {
 }
 
 fn push_line(out: &mut Vec<u8>, key: &[u8], weight: u64) {
-    push_interest(out, b"LS", [], split_interest(key), weight.try_into().unwrap_or(u32::MAX));
+    push_interest(out, b"LS", [], split_interest(key), weight);
 }
 
 fn hub_permissions(conn: &Conn) -> Option<&Permissions> {

@@ -100,14 +100,14 @@ impl Receiver {
 /// The weight of each source, sorted. Nearly every subject has one source.
 #[derive(Debug)]
 pub(super) enum Sources {
-    One((Source, u32)),
-    Many(Vec<(Source, u32)>),
+    One((Source, u64)),
+    Many(Vec<(Source, u64)>),
 }
 
 impl Sources {
     pub(super) const NONE: Self = Self::Many(Vec::new());
 
-    fn weights(&self) -> &[(Source, u32)] {
+    fn weights(&self) -> &[(Source, u64)] {
         match self {
             Self::One(only) => std::slice::from_ref(only),
             Self::Many(all) => all,
@@ -122,7 +122,7 @@ impl Sources {
     pub(super) fn adjust(&mut self, source: Source, delta: i64) -> i64 {
         let found = self.weights().binary_search_by_key(&source, |&(known, _)| known);
         let before = found.ok().and_then(|at| self.weights().get(at)).map_or(0, |&(_, weight)| weight);
-        let weight = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
+        let weight = before.saturating_add_signed(delta);
         match (&mut *self, found) {
             _ if weight == before => {}
             (Self::One(_), Ok(_)) => *self = if weight == 0 { Self::NONE } else { Self::One((source, weight)) },
@@ -135,19 +135,19 @@ impl Sources {
             (Self::Many(all), Ok(at)) => drop(all.splice(at..=at, (weight > 0).then_some((source, weight)))),
             (Self::Many(all), Err(at)) => all.insert(at, (source, weight)),
         }
-        i64::from(weight) - i64::from(before)
+        weight as i64 - before as i64
     }
 
     /// Adds up the weights once, so that the weight for each of many receivers takes only a search.
     pub(super) fn totals(&self) -> Totals<'_> {
         let of_class = |class| self.weights().iter().filter(move |(source, _)| source.class == class);
-        let by_class = CLASSES.map(|class| (class, of_class(class).map(|&(_, weight)| u64::from(weight)).sum()));
+        let by_class = CLASSES.map(|class| (class, of_class(class).map(|&(_, weight)| weight).sum()));
         Totals { weights: self.weights(), by_class }
     }
 }
 
 pub(super) struct Totals<'a> {
-    weights: &'a [(Source, u32)],
+    weights: &'a [(Source, u64)],
     by_class: [(Class, u64); CLASSES.len()],
 }
 
@@ -156,6 +156,6 @@ impl Totals<'_> {
         let all: u64 = self.by_class.iter().filter(|(class, _)| receiver.gets_class(*class)).map(|(_, sum)| sum).sum();
         let from_home = self.weights.iter().skip(self.weights.partition_point(|(it, _)| it.home < receiver.home));
         let own = from_home.take_while(|(source, _)| source.home == receiver.home);
-        all - own.filter(|(it, _)| receiver.gets_class(it.class)).map(|&(_, weight)| u64::from(weight)).sum::<u64>()
+        all - own.filter(|(it, _)| receiver.gets_class(it.class)).map(|&(_, weight)| weight).sum::<u64>()
     }
 }

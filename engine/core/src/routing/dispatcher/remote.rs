@@ -1,5 +1,6 @@
 //! Forwarding to other servers. Each receives one copy of a message, with the queue groups that it should deliver to.
 
+use crate::cluster::NO_CLUSTER;
 use crate::connections::{
     is_blocked, push_without_header, traced_body, traced_line, Conn, LINK_PENDING_MAX, YIELD_BYTES,
 };
@@ -63,8 +64,12 @@ impl Dispatcher<'_> {
         }
         let stripped = message.header_bytes.filter(|&bytes| bytes == 0 || !conn.admission.options.headers);
         // A leafnode message sent over a route carries its origin cluster and always has a header size.
-        let supports_origin = conn.kind.is_route() && conn.admission.origin_support.clustered;
-        let origin = self.leafnodes.cluster_name(message.cluster).filter(|_| supports_origin);
+        let support = conn.admission.origin_support;
+        let origin = match self.leafnodes.cluster_name(message.cluster) {
+            _ if !conn.kind.is_route() => None,
+            Some(cluster) => support.clustered.then_some(cluster),
+            None => (support.unclustered && message.is_from_leafnode && !message.is_imported).then_some(NO_CLUSTER),
+        };
         let start = origin.map(|origin| [b"LMSG ", origin, b" ", prefix.get(5..).unwrap_or(&[])].concat());
         let prefix = start.as_deref().unwrap_or(prefix);
         let reply_prefix = if peer.kind == ConnKind::GatewayOut { message.reply_prefix } else { &[] };
