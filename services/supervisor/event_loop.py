@@ -47,7 +47,7 @@ from services.supervisor.lifecycle.network_watch import NetworkWatch
 from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX, RestartSchedule
 from services.supervisor.lifecycle.role_process import RoleProcess, describe_exit, fork
 from services.supervisor.lifecycle.shutdown import CLOSE_TIMEOUT_NS, RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
-from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
+from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line, order_signals
 from services.supervisor.log.banner import ready_lines
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.maintenance_socket import MaintenanceSocket
@@ -149,7 +149,7 @@ class SupervisorLoop:
             elif fd in by_output:
                 self._log_output(by_output[fd], by_output[fd].read_output())
         # Handle signals last, so that a role's final messages are processed before its exit.
-        for signum in signals.read():
+        for signum in order_signals(signals.read()):
             self._on_signal(signum)
 
     def _timeout_ms(self, now_ns: int) -> int | None:

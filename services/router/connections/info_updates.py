@@ -1,4 +1,4 @@
-"""Asynchronous INFO for connected clients: changed `connect_urls` and lame duck mode."""
+"""Asynchronous INFO for connected clients: changed `connect_urls` or `max_payload`, and lame duck mode."""
 
 from __future__ import annotations
 
@@ -22,12 +22,18 @@ def encode_info_update(
     """Encode an INFO update, or return None if the client does not support asynchronous INFO."""
     if metadata.protocol < 1:
         return None
+    limit = advertised_payload_bytes(metadata, config)
+    return config.templates[metadata.listener].update(
+        client_id=cid, client_ip=metadata.ip, max_payload_bytes=limit, lame_duck=lame_duck
+    )
+
+
+def advertised_payload_bytes(metadata: ConnectionMetadata, config: RouterConfig) -> int:
+    """Return the `max_payload` of a client's INFO, against which its library checks each message."""
     account = config.directory.accounts.get(metadata.account)
     limit = config.directory.max_payload_bytes
     if account is not None and 0 <= account.max_payload_bytes < limit:
         limit = account.max_payload_bytes
     if metadata.max_payload_bytes is not None:
         limit = min(limit, metadata.max_payload_bytes)
-    return config.templates[metadata.listener].update(
-        client_id=cid, client_ip=metadata.ip, max_payload_bytes=limit, lame_duck=lame_duck
-    )
+    return limit

@@ -18,6 +18,7 @@ from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResul
 from services.router.auth.result import Authorized, UserIdentity, effective_limits
 from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import RouterConfig
+from services.router.connections.info_updates import advertised_payload_bytes, encode_info_update
 from services.router.connections.metadata import (
     ConnectionMetadata,
     client_from_metadata,
@@ -170,7 +171,12 @@ class Reloader:
             payload_max=payload_limit(authorized.limits.max_payload_bytes),
             subs_max=subscription_limit(authorized.limits.max_subscriptions),
         )
-        self._engine.set_metadata(cid, metadata.with_authorization(authorized).encode())
+        updated = metadata.with_authorization(authorized)
+        self._engine.set_metadata(cid, updated.encode())
+        if advertised_payload_bytes(updated, self._after) != advertised_payload_bytes(metadata, self._before):
+            info = encode_info_update(updated, cid=cid, config=self._after)
+            if info is not None:
+                self._engine.send_info([cid], info)
         self._connect_handler.logins.schedule_expiry(cid, authorized)
         self._connect_handler.logins.update_usage_limits(cid, authorized, started_ns=metadata.started_ns)
         permissions = self._connect_handler.permission_cache.get(authorized.permissions)

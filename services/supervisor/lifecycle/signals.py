@@ -49,6 +49,14 @@ def format_trapped_line(signum: int) -> str | None:
     return None if name is None else f'Trapped "{name}" signal'
 
 
+def order_signals(received: list[int]) -> list[int]:
+    """Return signals that arrived together with SIGUSR2 first.
+
+    The kernel does not keep the order of pending signals, and a SIGTERM that was sent later must not skip lame duck mode.
+    """
+    return sorted(received, key=lambda signum: signum != SIGUSR2)
+
+
 FORCE_STOP_AFTER_NS: Final = 500_000_000
 """A SIGINT at least this long into a shutdown forces it.
 

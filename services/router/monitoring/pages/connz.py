@@ -78,7 +78,7 @@ class ConnzOptions(RequestOptions, frozen=True, kw_only=True):
     user: str = ""
     acc: str = ""
     filter_subject: str = ""
-    # The console's own filters. Unlike the others, they apply to `total`.
+    # The console's own filters.
     only_clients: bool = False
     only_mqtt: bool = False
     search: str = ""
@@ -137,7 +137,7 @@ class Clock(Struct, frozen=True, kw_only=True):
 
 
 class Page(Struct, frozen=True, kw_only=True):
-    """One page of sorted rows. `total` is the count before pagination and all filters except the account."""
+    """One page of sorted rows. `total` is the number of rows that match the filters."""
 
     rows: Sequence[Row]
     total: int
@@ -216,7 +216,6 @@ def select(
         selected = yield from filter_in_steps(lambda row: _TYPES.get(row.metadata.connection_type) == "mqtt", selected)
     if search := options.search.casefold():
         selected = yield from filter_in_steps(lambda row: search in _searchable_text(row.metadata), selected)
-    total = len(selected)
     if options.filter_subject:
         matching = set((yield from convert_in_steps(matching_subscribers, selected)))
         selected = [row for row in selected if row.view.cid in matching]
@@ -230,7 +229,9 @@ def select(
     selected.sort(key=lambda row: row.view.cid)
     keys = yield from map_in_steps(lambda row: key(row, clock), selected)
     order = sorted(range(len(selected)), key=keys.__getitem__, reverse=descending)
-    return Page(rows=[selected[at] for at in order[offset : offset + limit]], total=total, offset=offset, limit=limit)
+    return Page(
+        rows=[selected[at] for at in order[offset : offset + limit]], total=len(selected), offset=offset, limit=limit
+    )
 
 
 def _searchable_text(metadata: ConnectionMetadata) -> str:

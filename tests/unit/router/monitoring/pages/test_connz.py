@@ -242,12 +242,12 @@ def test_invalid_options_are_rejected(options: dict[str, Any], text: str) -> Non
     assert str(error.value) == text
 
 
-def test_total_ignores_user_and_cid_filters_and_paging() -> None:
+def test_total_follows_the_filters_and_ignores_paging() -> None:
     rows = [row(cid, client={"user": "u" if cid % 2 else "v"}) for cid in range(1, 7)]
     by_user = select_all({"user": "u"}, rows)
-    assert ([row.view.cid for row in by_user.rows], by_user.total) == ([1, 3, 5], 6)
+    assert ([row.view.cid for row in by_user.rows], by_user.total) == ([1, 3, 5], 3)
     by_cid = select_all({"cid": 4}, rows)
-    assert ([row.view.cid for row in by_cid.rows], by_cid.total, by_cid.limit) == ([4], 6, 1)
+    assert ([row.view.cid for row in by_cid.rows], by_cid.total, by_cid.limit) == ([4], 1, 1)
     paged = select_all({"offset": 2, "limit": 3}, rows)
     assert ([row.view.cid for row in paged.rows], paged.total) == ([3, 4, 5], 6)
 
@@ -263,7 +263,7 @@ def test_subject_filter_selects_subscribers() -> None:
     selected = run_at_once(
         select(ConnzOptions(**options), rows, clock=CLOCK, account=0, matching_subscribers=lambda rows: {2})
     )
-    assert ([row.view.cid for row in selected.rows], selected.total) == ([2], 2)
+    assert ([row.view.cid for row in selected.rows], selected.total) == ([2], 1)
 
 
 @pytest.mark.parametrize("options", [{}, {"limit": 0}, {"limit": -1, "offset": -7}])
