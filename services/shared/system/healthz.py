@@ -16,6 +16,7 @@ class HealthzOptions(RequestOptions, frozen=True, kw_only=True):
     js_enabled_only: bool = field(default=False, name="js-enabled-only")
     js_server_only: bool = field(default=False, name="js-server-only")
     js_meta_only: bool = field(default=False, name="js-meta-only")
+    leaf_remotes_connected: bool = field(default=False, name="leaf-remotes-connected")
     account: str = ""
     stream: str = ""
     consumer: str = ""
@@ -56,6 +57,9 @@ class Healthz(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def check_options(options: HealthzOptions) -> Fault | None:
     """Return the fault of a request whose options do not fit together."""
+    if options.leaf_remotes_connected:
+        error = '"leaf-remotes-connected" is only available at /healthz on the monitoring port'
+        return Fault(400, HealthError(type="BAD_REQUEST", error=error))
     if options.stream and not options.account:
         return Fault(
             400, HealthError(type="BAD_REQUEST", error='"account" must not be empty when checking stream health')

@@ -27,3 +27,13 @@ async def test_health_follows_the_remotes_on_request(more):
         async with running_server(OURS, config=f'leafnodes {{ listen: "127.0.0.1:{port}" }}'):
             await eventually(lambda: has_status(200))
         await eventually(lambda: has_status(503))
+
+
+@pytest.mark.parametrize("more", ["", JETSTREAM], ids=["core", "jetstream"])
+async def test_system_request_refuses_the_option_that_it_cannot_check(login, more):
+    async with running_server(OURS, config=more + "accounts { $SYS { users: [{user: s, password: s}] } }") as server:
+        client = await login(server, user="s", **{"pass": "s"})
+        await client.subscribe("answer")
+        await client.send(b'PUB $SYS.REQ.SERVER.PING.HEALTHZ answer 31\r\n{"leaf-remotes-connected":true}\r\n')
+        health = (await client.expect_message()).json()["data"]
+        assert health["status_code"] == 400 and "leaf-remotes-connected" in health["error"]
