@@ -321,6 +321,7 @@ class JetStreamService:
         self._account_warnings.check(options.accounts)
         self._restrict_reads(restricted_accounts(options))
         self._configure_backups(options)
+        self._core.requester.use_scopes = options.feature_flags.js_api_reply_v2
         self._node.reload(options.jetstream)
         self._subscriptions.configure(options, standalone=self._core.settings.standalone)
         self._configure_declarations(options)

@@ -85,6 +85,19 @@ async def test_stream_stops_storing_when_a_reload_removes_its_import(login):
         assert (await js.publish("news", b""))["seq"] == 2
 
 
+async def test_reload_of_feature_flags():
+    async with running_server(OURS, config=JETSTREAM, monitoring=True) as server, jetstream_client(server) as js:
+        refusal = await reload(server, JETSTREAM + "feature_flags { js_ack_fc_v2: true }")
+        assert "config reload not supported for feature_flags js_ack_fc_v2: old=false, new=true" in refusal
+        log = await reload(server, JETSTREAM + "feature_flags { js_api_reply_v2: true }")
+        assert "Reloaded: feature_flags js_api_reply_v2 = true" in log
+        assert (await get(server, "/varz")).json()["feature_flags"]["js_api_reply_v2"] is True
+        async with jetstream_client(server) as origin:
+            await origin.client.subscribe("$JS.far.API.CONSUMER.>", sid="far")
+            await js.create_stream("M", subjects=[], mirror={"name": "ORIGIN", "external": {"api": "$JS.far.API"}})
+            assert ".ORIGIN." in (await origin.client.expect_message()).reply
+
+
 async def test_sigterm_does_not_cut_lame_duck_mode_short_and_requests_are_answered(login):
     config = """lame_duck_duration: "30s", lame_duck_grace_period: "20s"
         accounts { $SYS { users: [{user: sys, password: sys}] } }"""

@@ -31,7 +31,7 @@ class Requester:
     def __init__(
         self, store: WorkerClient, *, publish: Callable[[Sequence[Message]], None], use_scopes: bool = False
     ) -> None:
-        self._use_scopes = use_scopes
+        self.use_scopes = use_scopes
         self._store = store
         self._publish = publish
         self._pending = PendingRequests[Delivery]()
@@ -92,7 +92,7 @@ class Requester:
         self, account: int, subject: str, headers: bytes, body: bytes, inbox_prefix: str, inbox_scope: str = ""
     ) -> Iterator[Replies[Delivery]]:
         reply, temporary = inbox_prefix + generate_token(), []
-        if self._use_scopes and inbox_scope:
+        if self.use_scopes and inbox_scope:
             reply = f"{inbox_prefix}{inbox_scope}.{generate_token()}"
             temporary = [Subscription(account, reply, RESPONSE_TAG)]
             self._store.subscribe(temporary)

@@ -257,7 +257,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("JetStreamDomain", lambda options: options.js_domain.name),
     ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
     ("JsAccDefaultDomain", _default_domains),
-    ("FeatureFlags", lambda options: _format_value(options.feature_flags)),
+    ("feature_flags js_ack_fc_v2", lambda options: format_bool(options.feature_flags.js_ack_fc_v2)),
     ("JetStreamRequestQueueLimit", lambda options: str(_jetstream(options).request_queue_limit)),
     ("JetStreamInfoQueueLimit", lambda options: str(_jetstream(options).info_queue_limit)),
     ("NoJetStreamStrict", lambda options: format_bool(not _jetstream(options).strict)),
@@ -396,6 +396,8 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         yield "Reloaded: tags"
     if old.server_metadata != new.server_metadata:
         yield "Reloaded: metadata"
+    if old.feature_flags.js_api_reply_v2 != new.feature_flags.js_api_reply_v2:
+        yield f"Reloaded: feature_flags js_api_reply_v2 = {format_bool(new.feature_flags.js_api_reply_v2)}"
     if _jetstream(old).max_memory_bytes != _jetstream(new).max_memory_bytes:
         yield f"Reloaded: JetStream max_mem_store = {_jetstream(new).max_memory_bytes}"
     if _jetstream(old).max_file_bytes != _jetstream(new).max_file_bytes:
