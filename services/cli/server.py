@@ -171,7 +171,7 @@ def _format_summary(options: Options) -> str:
 
 
 def check_reload(flags: FlagOverrides, candidate: str, invocation: Invocation) -> PrintAndExit:
-    """Return the output of `--test_reload`. The exit code is 1 for an invalid file, and 2 if a restart is needed."""
+    """Return the output of `--test_reload`. The exit code is 1 for an invalid file, and 3 if a restart is needed."""
     checked = replace(flags, config_file=candidate)
     if (output := check_config(checked, invocation)).code:
         return output
@@ -182,7 +182,7 @@ def check_reload(flags: FlagOverrides, candidate: str, invocation: Invocation) -
     try:
         make_config_reloader(checked, invocation, fallbacks=current.fallbacks)(invocation.adjust(current.options))
     except ReloadError as error:
-        return replace(build_error_exit(f"configuration file {candidate} needs a restart: {error}"), code=2)
+        return replace(build_error_exit(f"configuration file {candidate} needs a restart: {error}"), code=3)
     verdict = f"{SERVER_PROGRAM}: a reload can apply configuration file {candidate}\n"
     return PrintAndExit(stderr=output.stderr + verdict)
 

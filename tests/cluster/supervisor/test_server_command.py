@@ -232,7 +232,7 @@ def _children(pid: int) -> list[int]:
     ("new", "code", "text"),
     [
         ("port: 4333\nmax_payload: 1000", 0, "a reload can apply configuration file"),
-        ("port: 4444", 2, "needs a restart: config reload not supported for Port"),
+        ("port: 4444", 3, "needs a restart: config reload not supported for Port"),
         ("prot: 4333", 1, 'unknown field "prot"'),
     ],
 )
