@@ -101,9 +101,13 @@ async def test_write_timeout_policy(server_kind: ServerKind, login: Dial, settin
             assert bytes_read >= COUNT * len(BODY)
             assert not any(line.startswith("Router connection closed") for line in get_slow_consumer_lines(server))
         page = (await get(server, "/varz")).json()
-        # The total counts every missed deadline. The per-kind counter counts only the first until the route recovers.
-        states = page["slow_consumers"], page["slow_consumer_stats"]["routes"]
-        await eventually(lambda: count_missed_deadlines(server) == states, what=f"lines about {states}")
+        # Only the first missed deadline counts until the route recovers, except in the total of nats-server 2.15.1.
+        total, routes = page["slow_consumers"], page["slow_consumer_stats"]["routes"]
+        await eventually(lambda: count_missed_deadlines(server)[1] == routes, what=f"{routes} lines about a detection")
+        if server_kind is ServerKind.NATSFLEET:
+            assert total == routes
+        else:
+            await eventually(lambda: count_missed_deadlines(server)[0] == total, what=f"{total} lines about deadlines")
 
 
 async def test_varz_reports_write_limits(server_kind: ServerKind) -> None:

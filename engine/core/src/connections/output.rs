@@ -480,7 +480,10 @@ pub(crate) fn record_slow_consumer(totals: &mut Totals, accounts: &mut Accounts,
     if matches!(conn.kind, ConnKind::Link | ConnKind::Internal) {
         return;
     }
-    totals.slow_consumers += 1;
+    // A route may miss one deadline after another while it catches up, which is one event.
+    if !(repeated && conn.kind.is_route()) {
+        totals.slow_consumers += 1;
+    }
     if !repeated {
         totals.newly_slow.increment(conn.kind);
     }
