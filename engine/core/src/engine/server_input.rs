@@ -88,6 +88,10 @@ impl Engine {
         match frame {
             _ if kind == ConnKind::Raft => self.handle_raft_frame(slot, frame, now_ns),
             Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
+            Frame::Message(_) if kind == ConnKind::GatewayOut => {
+                let detail = "Gateway Error: received a message on an outbound connection";
+                self.close_now(slot, CloseReason::ProtocolViolation, None, detail);
+            }
             Frame::Message(message) if !leaf && has_unverified_stamp(conn, &message) => {
                 self.with_restamped(slot, &message, |engine, message| {
                     engine.publish_from_server(slot, message, buffer, now_ns)
