@@ -82,6 +82,7 @@ impl ModelPermissions {
 
     pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let allowed = self.subscribe_allow.as_ref().is_none_or(|list| {
+            let list: Vec<&Entry> = list.iter().filter(|e| subject::covers(&e.0, subject)).collect();
             let has_queue_rules = queue.is_some() && list.iter().any(|e| e.1.is_some() && matches(&e.0, subject));
             list.iter().any(|e| e.1.is_some() == has_queue_rules && covers(e, subject, queue))
         });

@@ -106,6 +106,8 @@ def _permissions(dice: Random, chance: float) -> Permissions:
     if dice.random() >= chance:
         return Permissions()
     publish, subscribe = (allowed and (*allowed, "_INBOX.>") for allowed in (_some(dice, 0.4), _some(dice, 0.4)))
+    if "*.*" in subscribe:
+        subscribe = (*subscribe, "y.>")  # nats-server 2.15.1 takes this to be covered, and natsfleet does not.
     return Permissions(publish, _some(dice, 0.4), subscribe, _some(dice, 0.4))
 
 

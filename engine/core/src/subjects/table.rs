@@ -45,14 +45,15 @@ impl<V> Node<V> {
     }
 
     /// The recursion depth is bounded by [`subject::TOKENS_MAX`], the maximum filter length.
-    fn visit<'a>(&'a self, rest: &[u8], visit: &mut impl FnMut(&'a V) -> bool) -> bool {
+    fn visit<'a, const IS_FILTER: bool>(&'a self, rest: &[u8], visit: &mut impl FnMut(&'a V) -> bool) -> bool {
         let (token, tail) = match memchr::memchr(b'.', rest) {
             Some(dot) => rest.split_at(dot),
             None => (rest, &[][..]),
         };
-        for child in [self.literal.get(token), self.star.as_deref()].into_iter().flatten() {
+        let star = self.star.as_deref().filter(|_| !(IS_FILTER && token == b">"));
+        for child in [self.literal.get(token), star].into_iter().flatten() {
             let done = match tail.split_first() {
-                Some((_, tail)) => child.visit(tail, visit),
+                Some((_, tail)) => child.visit::<IS_FILTER>(tail, visit),
                 None => child.exact.as_ref().is_some_and(&mut *visit),
             };
             if done {
@@ -99,11 +100,19 @@ impl<V> SubjectTable<V> {
 
     /// Calls `visit` for each matching value, most specific first. Stops and returns true as soon as `visit` does.
     #[inline]
-    pub fn visit<'a>(&'a self, subject: &[u8], mut visit: impl FnMut(&'a V) -> bool) -> bool {
+    pub fn visit<'a>(&'a self, subject: &[u8], visit: impl FnMut(&'a V) -> bool) -> bool {
+        self.visit_as::<false>(subject, visit)
+    }
+
+    /// Like `visit`. With `IS_FILTER`, `subject` is a filter that an entry must cover, so `*` does not match its `>`.
+    #[inline]
+    pub fn visit_as<'a, const IS_FILTER: bool>(&'a self, subject: &[u8], mut visit: impl FnMut(&'a V) -> bool) -> bool {
         if !self.literal.is_empty() && self.literal.get(subject).is_some_and(&mut visit) {
             return true;
         }
-        self.wildcard_len > 0 && subject::has_no_empty_token(subject) && self.wildcards.visit(subject, &mut visit)
+        self.wildcard_len > 0
+            && subject::has_no_empty_token(subject)
+            && self.wildcards.visit::<IS_FILTER>(subject, &mut visit)
     }
 }
 

@@ -184,7 +184,7 @@ impl Permissions {
     /// [`Permissions::delivery_filter_needed`].
     pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         if let Some(allow) = &self.subscribe_allow {
-            let found = allow.find(subject, queue);
+            let found = allow.find::<true>(subject, queue);
             // For queue subscriptions, entries with a queue take precedence over plain entries.
             let allowed = if queue.is_some() && found.queue_rules { found.queue } else { found.plain };
             if !allowed {
@@ -212,7 +212,7 @@ impl Permissions {
     #[inline]
     pub fn denies_delivery(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         std::iter::once(subject).chain(mqtt_original(subject)).any(|subject| {
-            let denied = self.subscribe_deny.find(subject, queue);
+            let denied = self.subscribe_deny.find::<false>(subject, queue);
             denied.plain || denied.queue
         })
     }

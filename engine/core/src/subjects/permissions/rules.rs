@@ -82,11 +82,11 @@ impl Rules {
         self.table.visit(subject, |rule| rule.plain)
     }
 
-    /// Matches a subscription or delivery against all entries.
+    /// Matches a subject against all entries. With `IS_FILTER`, an entry must cover every subject of the filter.
     #[inline]
-    pub fn find(&self, subject: &[u8], queue: Option<&[u8]>) -> RuleMatch {
+    pub fn find<const IS_FILTER: bool>(&self, subject: &[u8], queue: Option<&[u8]>) -> RuleMatch {
         let mut found = RuleMatch::default();
-        self.table.visit(subject, |rule| {
+        self.table.visit_as::<IS_FILTER>(subject, |rule| {
             found.plain |= rule.plain;
             found.queue_rules |= !rule.queues.is_empty();
             if let Some(queue) = queue {

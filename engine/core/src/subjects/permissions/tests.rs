@@ -99,8 +99,8 @@ fn empty_allow_list_allows_nothing() {
 
 #[test]
 fn subscription_wildcards_match_as_literal_tokens() {
-    expect_subscribe(&subscribe(Some(&["a.*"]), &[]), &["a.b", "a.*", "a.>", "a.b q"], &[">", "*.b", "a.*.c"]);
-    expect_subscribe(&subscribe(Some(&["*"]), &[]), &[">", "*"], &["a.b"]);
+    expect_subscribe(&subscribe(Some(&["a.*"]), &[]), &["a.b", "a.*", "a.b q"], &["a.>", ">", "*.b", "a.*.c"]);
+    expect_subscribe(&subscribe(Some(&["*"]), &[]), &["*"], &[">", "a.b"]);
     expect_subscribe(&subscribe(Some(&["z.b"]), &[]), &["z.b"], &["z.*"]);
     expect_subscribe(&subscribe(None, &["a.*"]), &[">", "a.*.c"], &["a.>", "a.b"]);
 }
