@@ -25,7 +25,7 @@ from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
 from services.shared.config.options.issuers import IssuerOptions
-from services.shared.config.options.node import Options
+from services.shared.config.options.node import Options, find_connect_limit
 from services.shared.config.validation import validate_options
 from services.shared.identity.permissions import Permissions
 from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
@@ -150,10 +150,9 @@ def explain(text: str, options: Options, connection_type: ConnectionType) -> Exp
         raise TokenError("no rule matches")
 
     def check_length() -> None:
-        if connection_type.value in ("STANDARD", "WEBSOCKET") and len(text) >= options.max_control_line_bytes:
-            raise TokenError(
-                f"the token has {len(text)} bytes, and max_control_line is {options.max_control_line_bytes}"
-            )
+        name, limit_bytes = find_connect_limit(options)
+        if connection_type.value in ("STANDARD", "WEBSOCKET") and len(text) >= limit_bytes:
+            raise TokenError(f"the token has {len(text)} bytes, and {name} is {limit_bytes}")
 
     checks: tuple[Callable[[], None], ...] = (
         check_length,

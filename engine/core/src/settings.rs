@@ -8,6 +8,8 @@ const CONTROL_LINE_FACTOR: usize = 16;
 pub struct Settings {
     /// Maximum length of a control line's arguments.
     pub control_line_max: usize,
+    /// Maximum length of the argument of CONNECT; 0 uses the limit of other lines.
+    pub connect_line_max: usize,
     /// Maximum pending bytes per connection.
     pub pending_max: usize,
     /// Maximum pending bytes across all connections.
@@ -60,6 +62,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             control_line_max: 4096,
+            connect_line_max: 0,
             pending_max: 64 << 20,
             pending_total_max: 1 << 30,
             write_deadline_ns: 10_000_000_000,

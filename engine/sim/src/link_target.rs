@@ -25,7 +25,8 @@ const FILL: u8 = 0xfe;
 
 const CONTROL_LINE_MAX: usize = 64;
 /// What another server with the same settings accepts.
-const PEER_LIMITS: Limits = Limits { control_line_max: 16 * CONTROL_LINE_MAX, payload_max: u64::MAX, headers: true };
+const PEER_LIMITS: Limits =
+    Limits { control_line_max: 16 * CONTROL_LINE_MAX, connect_line_max: 0, payload_max: u64::MAX, headers: true };
 
 /// Account IDs. `A` and `B` import from each other, and `LATE` is registered by a step.
 const A: u32 = 0;

@@ -47,7 +47,7 @@ pub fn client_parser(data: &[u8]) {
 }
 
 fn parse_both_ways(input: &[u8]) {
-    let limits = Limits { control_line_max: 256, payload_max: 4096, headers: true };
+    let limits = Limits { control_line_max: 256, connect_line_max: 0, payload_max: 4096, headers: true };
     let mut start = 0;
     loop {
         let whole = next_frame(&input[start..], &limits);

@@ -34,6 +34,7 @@ def check_values(options: Options) -> None:
 def _quantities(options: Options) -> Iterator[_Quantity]:
     """Yield the options in use for which a negative value has no meaning."""
     yield _Quantity("max_control_line", options.max_control_line_bytes)
+    yield _Quantity("max_connect_line", options.max_connect_line_bytes)
     yield _Quantity("max_pending", options.max_pending_bytes)
     yield _Quantity("ping_interval", options.ping_interval_ns)
     yield _Quantity("ping_max", options.ping_max)

@@ -216,6 +216,8 @@ class Settings(Struct, frozen=True):
 
     control_line_max: int
     """Maximum length of a control line's arguments."""
+    connect_line_max: int
+    """Maximum length of the argument of CONNECT; 0 uses the limit of other lines."""
     pending_max: int
     """Maximum pending bytes per connection."""
     pending_total_max: int

@@ -28,6 +28,7 @@ def engine_limits(options: Options, *, memory_bytes: int) -> Settings:
     pending_total = (options.fleet.pending_bytes_max or default_pending_bytes(memory_bytes)) // options.fleet.routers
     return Settings(
         control_line_max=options.max_control_line_bytes,
+        connect_line_max=options.max_connect_line_bytes,
         pending_max=options.max_pending_bytes,
         pending_total_max=pending_total - pending_total // 5,
         write_deadline_ns=options.write_deadline_ns,

@@ -6,6 +6,7 @@ use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed};
 use crate::protocol::errors::{self, CloseReason};
+use crate::settings::Settings;
 
 /// The result of `Engine::feed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,13 +36,14 @@ impl Engine {
         let mut at = base;
         let mut need = 1;
         self.conns.begin_input();
-        let control_line_max = self.conns.settings().control_line_max;
+        let Settings { control_line_max, connect_line_max, .. } = *self.conns.settings();
         let mut limits = match self.conns.get_mut(slot) {
             Some(conn) if conn.closing.is_none() => {
                 conn.last_in_ns = now_ns;
                 Limits {
                     // A role answers on reply subjects that clients and peers choose, and those must not close its link.
                     control_line_max: if conn.kind.is_in_node() { usize::MAX / 2 } else { control_line_max },
+                    connect_line_max: if conn.kind.is_in_node() { 0 } else { connect_line_max },
                     payload_max: conn.admission.payload_max,
                     headers: conn.admission.options.headers,
                 }
@@ -166,7 +168,11 @@ impl Engine {
                 self.close_now(slot, CloseReason::ProtocolViolation, Some(errors::UNKNOWN_PROTOCOL_OPERATION), &detail);
             }
             ParseError::ControlLine => {
-                let detail = format!("maximum control line exceeded: limit {}", self.conns.settings().control_line_max);
+                let Settings { control_line_max, connect_line_max, .. } = *self.conns.settings();
+                let mut detail = format!("maximum control line exceeded: limit {control_line_max}");
+                if connect_line_max > 0 {
+                    detail += &format!(", or {connect_line_max} for CONNECT");
+                }
                 let text = errors::MAXIMUM_CONTROL_LINE_EXCEEDED;
                 self.close_now(slot, CloseReason::MaximumControlLineExceeded, Some(text), &detail);
             }

@@ -131,7 +131,8 @@ impl Engine {
         let control_line_max = self.conns.settings().control_line_max;
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.kind == ConnKind::Client) else { return };
         let (version, payload_max) = (conn.mqtt_version(), conn.admission.payload_max);
-        let limits = Limits { control_line_max, payload_max, headers: conn.admission.options.headers };
+        let limits =
+            Limits { control_line_max, connect_line_max: 0, payload_max, headers: conn.admission.options.headers };
         let next = |rest: &[u8]| match version {
             Some(_) => match next_packet(rest, version, usize::MAX) {
                 Decoded::Packet(packet, used) => Some((used, matches!(packet, Packet::Ping))),

@@ -22,12 +22,14 @@ impl Engine {
         let input_len = buffer.len() - base;
         self.conns.begin_input();
         let control_line_max = self.conns.settings().peer_control_line_max();
+        let connect_line_max = control_line_max.max(self.conns.settings().connect_line_max);
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else {
             return FeedResult { used: input_len, need: 1, stall: false };
         };
         conn.last_in_ns = now_ns;
         let limits = Limits {
             control_line_max: if conn.kind.is_role_link() { usize::MAX / 2 } else { control_line_max },
+            connect_line_max,
             payload_max: conn.admission.payload_max,
             headers: true,
         };

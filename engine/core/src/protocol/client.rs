@@ -87,6 +87,8 @@ pub enum Parsed<F> {
 pub struct Limits {
     /// Maximum length of a control line's arguments.
     pub control_line_max: usize,
+    /// Maximum length of the argument of CONNECT; 0 uses `control_line_max`.
+    pub connect_line_max: usize,
     /// Maximum size of headers plus payload; `u64::MAX` means unlimited.
     pub payload_max: u64,
     /// Whether `HPUB` is allowed.
@@ -110,6 +112,8 @@ enum Verb {
 /// A row of a verb table. The flag is true if whitespace must follow the verb; other verbs ignore the rest of the line.
 pub(super) type VerbRow<V> = (&'static [u8], V, bool);
 
+const CONNECT: &[u8] = b"CONNECT";
+
 const VERBS: [VerbRow<Verb>; 10] = [
     (b"PUB", Verb::Pub, true),
     (b"HPUB", Verb::Hpub, true),
@@ -117,7 +121,7 @@ const VERBS: [VerbRow<Verb>; 10] = [
     (b"UNSUB", Verb::Unsub, true),
     (b"PING", Verb::Ping, false),
     (b"PONG", Verb::Pong, false),
-    (b"CONNECT", Verb::Connect, true),
+    (CONNECT, Verb::Connect, true),
     (b"INFO", Verb::Info, true),
     (b"+OK", Verb::Ok, false),
     (b"-ERR", Verb::Err, true),
@@ -220,11 +224,14 @@ pub(super) fn parse_control_line<'a, V: Copy, F>(
         VerbMatch::Prefix => return Err(Parsed::Incomplete(input.len() + 1)),
         VerbMatch::Unknown => return Err(Parsed::Error(ParseError::UnknownOperation)),
     };
-    let rest = &input[args_at..];
+    let (name, rest) = input.split_at(args_at);
+    let is_connect = || name.get(..CONNECT.len()).is_some_and(|name| name.eq_ignore_ascii_case(CONNECT));
+    let line_max =
+        if limits.connect_line_max > 0 && is_connect() { limits.connect_line_max } else { limits.control_line_max };
     let Some(newline) = memchr::memchr(b'\n', rest) else {
         let blanks = rest.iter().take_while(|&&b| is_blank(b)).count();
         // Allow one extra byte for the CR. Leading whitespace is limited separately.
-        if rest.len() - blanks > limits.control_line_max + 1 || blanks > limits.control_line_max {
+        if rest.len() - blanks > line_max + 1 || blanks > limits.control_line_max {
             return Err(Parsed::Error(ParseError::ControlLine));
         }
         return Err(Parsed::Incomplete(input.len() + 1));
@@ -236,7 +243,7 @@ pub(super) fn parse_control_line<'a, V: Copy, F>(
     let blanks = line.iter().take_while(|&&b| is_blank(b)).count();
     line = &line[blanks..];
     // Apply the same limits as for a partial line, so that chunking does not affect the result.
-    if line.len() > limits.control_line_max || blanks > limits.control_line_max {
+    if line.len() > line_max || blanks > limits.control_line_max {
         return Err(Parsed::Error(ParseError::ControlLine));
     }
     Ok(ControlLine { verb, line, after: args_at + newline + 1 })
@@ -426,7 +433,7 @@ fn parse_publish<'a, const N: usize>(
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { control_line_max: 64, payload_max: 1000, headers: true };
+    const LIMITS: Limits = Limits { control_line_max: 64, connect_line_max: 0, payload_max: 1000, headers: true };
 
     fn parse(input: &[u8]) -> Parsed<Frame<'_>> {
         next_frame(input, &LIMITS)

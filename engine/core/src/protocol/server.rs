@@ -374,7 +374,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const LIMITS: Limits = Limits { control_line_max: 4096, payload_max: 1 << 20, headers: true };
+    const LIMITS: Limits = Limits { control_line_max: 4096, connect_line_max: 0, payload_max: 1 << 20, headers: true };
 
     fn next(input: &[u8]) -> Parsed<Frame<'_>> {
         next_frame(input, &LIMITS, Dialect::Route)

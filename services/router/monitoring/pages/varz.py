@@ -111,6 +111,7 @@ class Varz(Struct, frozen=True, kw_only=True, omit_defaults=True):
     https_port: int
     auth_timeout: float
     max_control_line: int
+    max_connect_line: int = 0
     max_payload: int
     max_pending: int
     cluster: ClusterBlock
@@ -230,6 +231,7 @@ def varz(
         https_port=options.https_port,
         auth_timeout=json_seconds(options.authorization.timeout_ns or default_auth_timeout_ns(options.tls)),
         max_control_line=options.max_control_line_bytes,
+        max_connect_line=options.max_connect_line_bytes,
         max_payload=options.max_payload_bytes,
         max_pending=options.max_pending_bytes,
         cluster=cluster_block(config, advertised_name=advertised.cluster),

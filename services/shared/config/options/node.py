@@ -249,6 +249,8 @@ class Options(Struct, frozen=True, kw_only=True):
     max_subscriptions: int = 0
     max_sub_tokens: int = 0
     max_control_line_bytes: int = 4_096
+    max_connect_line_bytes: int = 0
+    """0 applies `max_control_line_bytes` to CONNECT too."""
     max_payload_bytes: int = 1_048_576
     max_pending_bytes: int = 67_108_864
     max_closed_clients: int = 10_000
@@ -307,3 +309,10 @@ def needs_resolver_role(options: Options) -> bool:
     """Return whether accounts can change at runtime. The memory resolver takes updates in the system account."""
     operators = options.operators
     return operators.has_dynamic_resolver or (operators.enabled and bool(options.system_account))
+
+
+def find_connect_limit(options: Options) -> tuple[str, int]:
+    """Return the name and the value of the option that limits a client's CONNECT."""
+    if options.max_connect_line_bytes:
+        return "max_connect_line", options.max_connect_line_bytes
+    return "max_control_line", options.max_control_line_bytes

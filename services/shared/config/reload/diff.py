@@ -430,6 +430,7 @@ _LIMIT_LINES: Final[tuple[_Line, ...]] = (
     ("ping_max", lambda options: str(options.ping_max)),
     ("authorization timeout", lambda options: _seconds(_auth_timeout_ns(options))),
     ("max_control_line", lambda options: str(options.max_control_line_bytes)),
+    ("max_connect_line", lambda options: str(options.max_connect_line_bytes)),
     ("max_payload", lambda options: str(options.max_payload_bytes)),
 )
 _FILE_LINES: Final[tuple[_Line, ...]] = (

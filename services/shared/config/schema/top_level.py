@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from services.shared.config.errors import Diagnostics
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions
-from services.shared.config.options.node import FleetOptions, Options
+from services.shared.config.options.node import FleetOptions, Options, find_connect_limit
 from services.shared.config.schema.rules import (
     Entry,
     SchemaContext,
@@ -76,11 +76,12 @@ def _with_room_for_tokens(options: Options, *, is_set: bool) -> Options:
     from services.shared.config.options.issuers import CONTROL_LINE_BYTES
 
     if not is_set:
-        return replace(options, max_control_line_bytes=CONTROL_LINE_BYTES)
-    if options.max_control_line_bytes >= CONTROL_LINE_BYTES:
+        options = replace(options, max_control_line_bytes=CONTROL_LINE_BYTES)
+    name, limit_bytes = find_connect_limit(options)
+    if limit_bytes >= CONTROL_LINE_BYTES:
         return options
     warning = (
-        f"max_control_line is {options.max_control_line_bytes}, so longer tokens of issuers cannot log in; "
+        f"{name} is {limit_bytes}, so longer tokens of issuers cannot log in; "
         f"remove it, or set it to {CONTROL_LINE_BYTES}"
     )
     return replace(options, file_warnings=(*options.file_warnings, warning))
@@ -343,6 +344,7 @@ _RULES: Final = table(
     ("max_subscriptions max_subs", "max_subscriptions", integer),
     ("max_sub_tokens max_subscription_tokens", "max_sub_tokens", _max_sub_tokens),
     ("max_control_line", "max_control_line_bytes", int32),
+    ("max_connect_line", "max_connect_line_bytes", int32),
     ("max_payload", "max_payload_bytes", int32),
     ("max_pending", "max_pending_bytes", integer),
     ("max_closed_clients", "max_closed_clients", integer),

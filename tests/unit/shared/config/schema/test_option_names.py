@@ -49,7 +49,7 @@ SUPPORTED: dict[str, Mapping[str, Rule]] = {
     "mqtt": listeners._MQTT_RULES,
 }
 NATSFLEET_ONLY = {
-    "top level": {"fleet"},
+    "top level": {"fleet", "max_connect_line"},
     "gateway": {"ping_interval", "ping_max"},
     "websocket": {"proxy_protocol"},
     "cluster authorization": {"alternate_password"},
