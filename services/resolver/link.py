@@ -14,6 +14,7 @@ from services.resolver.parser import MessageParser
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.role_link.trio_dialer import dial_router
 from services.shared.wire.client_protocol import Message, encode_publish
+from services.shared.wire.lines import encode_operation, is_argument
 
 RECONNECT_DELAY_S: Final = 0.05
 _READ_BYTES: Final = 1 << 16
@@ -28,7 +29,7 @@ class RouterLink:
         self._dialer = dialer
         self._on_connect = on_connect
         self._subscriptions = b"".join(
-            f"SUB {subject} {queue} {sid}\r\n".encode() for sid, (subject, queue) in enumerate(subjects, start=1)
+            encode_operation("SUB", subject, queue, sid) for sid, (subject, queue) in enumerate(subjects, start=1)
         )
         self._outbox = bytearray()
         self._has_more = trio.Event()
@@ -37,7 +38,9 @@ class RouterLink:
         self.is_connected = False
 
     def publish(self, subject: str, body: bytes, *, reply: str = "") -> None:
-        """Publish a message, buffering it while disconnected."""
+        """Publish a message, buffering it while disconnected. A reply subject that would break the line gets nothing."""
+        if not is_argument(subject):
+            return
         self._outbox += encode_publish(subject, body, reply=reply)
         self._has_more.set()
 

@@ -8,10 +8,10 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
+from services.jetstream_node.consumers.defaults import FLOW_ACK_HEARTBEAT_MAX_NS
 from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.consumer_request import (
-    DOMAIN_HEARTBEAT_NS,
     SECOND_NS,
     build_consumer_request,
     format_api_subject,
@@ -28,6 +28,8 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _SOURCING_UNSUPPORTED: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
 """Error codes returned by older servers that do not support sourcing consumers."""
+_HEARTBEAT_DIFFERS: Final = "heart beats can not be updated"
+"""nats-server before 2.15.4 gave a durable consumer a heartbeat of one second, and later ones take the requested one."""
 _STORAGE_DIFFERS: Final = "storage type can not be updated"
 
 
@@ -100,6 +102,7 @@ class OriginClient:
         self._domain = domain
         self._supports_sourcing = True
         self._in_memory = in_memory
+        self._has_short_heartbeat = False
         self._may_be_durable = True
 
     async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
@@ -114,6 +117,8 @@ class OriginClient:
                     self._supports_sourcing = False
                 elif not self._in_memory and error.description == _STORAGE_DIFFERS:
                     self._in_memory = True
+                elif not self._has_short_heartbeat and error.description == _HEARTBEAT_DIFFERS:
+                    self._has_short_heartbeat = True
                 elif progress.identity and error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH:
                     progress = replace(progress, seq=0, message_seq=0, message_time=0, identity="")
                 else:
@@ -163,6 +168,8 @@ class OriginClient:
             supports_sourcing=self._supports_sourcing,
             in_memory=self._in_memory,
         )
+        if self._has_short_heartbeat:
+            request = replace(request, config=replace(request.config, idle_heartbeat=SECOND_NS))
         response = await self._request(request.subject, request.headers, request.encode(), timeout_s)
         consumer = self._describe(response, request.config.deliver_subject, progress.identity)
         self._may_be_durable = consumer.takes_acks
@@ -188,7 +195,7 @@ class OriginClient:
             after_seq=0 if delivered.consumer_seq else delivered.stream_seq,
             takes_acks=config.ack_policy == "flow_control",
             has_messages=bool(response.body.num_pending or delivered.consumer_seq),
-            heartbeat_s=min(max(config.idle_heartbeat, SECOND_NS), DOMAIN_HEARTBEAT_NS) / SECOND_NS,
+            heartbeat_s=min(max(config.idle_heartbeat, SECOND_NS), FLOW_ACK_HEARTBEAT_MAX_NS) / SECOND_NS,
         )
 
     async def _request(self, subject: str, headers: bytes, body: bytes, timeout_s: float) -> _Response:

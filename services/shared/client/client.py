@@ -36,6 +36,7 @@ from services.shared.wire.client_protocol import (
     parse_message_line,
     split_line,
 )
+from services.shared.wire.lines import is_argument
 from services.shared.wire.quote import find_quoted
 from services.shared.wire.untrusted_json import decode_json
 
@@ -221,7 +222,7 @@ class Client:
         """Queue a message on the open connection, or raise RequestError."""
         if self._link is None:
             raise RequestError("the connection was lost", may_have_arrived=False)
-        if not subject or any(character in subject for character in " \t\r\n"):
+        if not subject or not is_argument(subject):
             raise RequestError(f"{subject!r} is not a valid subject", is_transient=False)
         if (size := len(headers) + len(payload)) > self.info.max_payload:
             raise RequestError(f"{size} bytes exceed the max_payload of {self.info.max_payload}", is_transient=False)

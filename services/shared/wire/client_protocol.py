@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from services.shared.wire.lines import encode_operation
+
 MESSAGE_OPERATIONS: Final = (b"MSG", b"HMSG")
 
 
@@ -66,7 +68,10 @@ def parse_message_line(operation: bytes, arguments: Sequence[bytes]) -> MessageL
 
 
 def encode_publish(subject: str, payload: bytes, *, reply: str = "", headers: bytes = b"") -> bytes:
-    """Encode PUB, or HPUB if there are headers."""
+    """Encode PUB, or HPUB if there are headers. Raise LineError if a subject would break the line."""
     size = len(headers) + len(payload)
-    line = f"HPUB {subject} {reply} {len(headers)} {size}" if headers else f"PUB {subject} {reply} {size}"
-    return b"".join((line.encode(errors="surrogateescape"), b"\r\n", headers, payload, b"\r\n"))
+    if headers:
+        line = encode_operation("HPUB", subject, reply, len(headers), size)
+    else:
+        line = encode_operation("PUB", subject, reply, size)
+    return b"".join((line, headers, payload, b"\r\n"))

@@ -279,6 +279,7 @@ async def test_flow_control_acks_follow_a_burst_despite_a_long_heartbeat(js):
     await js.create_stream(copies, sources=[{"name": origin, "consumer": consumer}])
     await js.wait_for_messages(copies, 2)
     await js.wait_for_messages(origin, 0)
+    assert (await js.api(f"STREAM.INFO.{copies}"))["sources"][0]["idle_heartbeat"] == 60 * SECOND_NS
 
 
 async def test_overloaded_stream_without_acks_answers_nothing():

@@ -9,6 +9,7 @@ use crate::connections::{BlockedDelivery, Connections};
 use crate::monitoring::{Direction, Event, EventQueue, RefusalCause, Totals};
 use crate::mqtt::endpoint::Arrival;
 use crate::protocol::errors::CloseReason;
+use crate::protocol::line_text::push_line;
 use crate::protocol::{push_tail, ConnKind, Message};
 use crate::settings::Settings;
 use crate::transport::buffer_pool::BufferPool;
@@ -269,9 +270,7 @@ impl Connections {
 
     pub(crate) fn send_err(&mut self, slot: u32, text: &[u8]) {
         let mut line = Vec::with_capacity(text.len() + 9);
-        line.extend_from_slice(b"-ERR '");
-        line.extend_from_slice(text);
-        line.extend_from_slice(b"'\r\n");
+        push_line(&mut line, &[b"-ERR '", text, b"'"]);
         self.send(slot, &line);
     }
 

@@ -39,6 +39,6 @@ def test_status_is_the_rest_of_the_first_header_line(headers, status):
 
 
 def test_publish_has_headers_only_if_they_are_given():
-    assert encode_publish("a", b"hi") == b"PUB a  2\r\nhi\r\n"
+    assert encode_publish("a", b"hi") == b"PUB a 2\r\nhi\r\n"
     assert encode_publish("a\udcff", b"", reply="r") == b"PUB a\xff r 0\r\n\r\n"
     assert encode_publish("a", b"hi", reply="r", headers=HEADERS) == b"HPUB a r 18 20\r\n" + HEADERS + b"hi\r\n"
