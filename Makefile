@@ -37,7 +37,7 @@ help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
 
 check-prerequisites:
-	@test $(SYSTEM) = Linux || { echo "natsfleet runs only on Linux, and this is $(SYSTEM). Run it in a container:"; echo '  docker run -p 4222:4222 -p 8222:8222 "$$(docker build -q -f deploy/Dockerfile .)" -js -m 8222'; exit 1; }
+	@test $(SYSTEM) = Linux || { echo "natsfleet runs only on Linux, and this is $(SYSTEM). Run it in a container:"; echo '  docker run -p 127.0.0.1:4222:4222 -p 127.0.0.1:8222:8222 "$$(docker build -q -f deploy/Dockerfile .)" -js -m 8222'; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { echo "natsfleet needs Python 3.11 or newer as '$(PYTHON)'. Debian/Ubuntu: apt-get install python3 python3-venv"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "natsfleet needs Python's venv module. Debian/Ubuntu: apt-get install python3-venv"; exit 1; }
 	@command -v cc >/dev/null || { echo "natsfleet needs a C compiler. Debian/Ubuntu: apt-get install build-essential"; exit 1; }
@@ -96,7 +96,7 @@ server: $(BIN)/natsfleet $(VENV)/.bytecode ## Build the server into .venv
 
 build: $(VENV)/.generated server ## Build the server, and install what its tests and benchmarks need
 
-up: server ## Build and start one node with JetStream: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
+up: server ## Build and start one node with JetStream on 127.0.0.1: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
 	@exec $(BIN)/natsfleet up $(ARGS)
 
 cluster: server ## Build and start the three nodes of docker-compose.yml as plain processes, with data in ./data/cluster

@@ -18,10 +18,10 @@
 //! | `claims` | The leaders of Raft groups, and the messages that wait for one |
 //! | `accounts` | The account table |
 //! | [`connections`] | Connections, their output, timers and subscriptions |
-//! | `rights` | What a sender may have others publish |
 //! | `cluster` | Routes, gateways, leafnodes |
 //! | [`role_link`] | The link between a router and its jetstream_node |
 //! | `routing` | Matching and delivery |
+//! | `rights` | What a sender may have others publish |
 //! | [`engine`] | The public state machine, which coordinates the other modules |
 #![forbid(unsafe_code)]
 

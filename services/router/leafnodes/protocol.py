@@ -20,6 +20,7 @@ from services.shared.subjects.permission_entries import find_entry_error
 from services.shared.telemetry.redaction import repr_without
 from services.shared.telemetry.release import PRODUCT
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.lines import is_argument
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LEAF_PROTOCOL: Final = TRACING_PROTOCOL
@@ -97,7 +98,7 @@ class ConnectCredentials(Struct, frozen=True, kw_only=True):
 
 def has_whitespace(cluster: str) -> bool:
     """Return whether a cluster name would split the lines on a route that name it as their origin."""
-    return any(character in cluster for character in " \t\r\n")
+    return not is_argument(cluster)
 
 
 def parse_hub_info(text: bytes) -> HubInfo:

@@ -7,6 +7,7 @@ use crate::accounts::Accounts;
 use crate::connections::{is_reserved, Conn, Connections, Sub, Subscriptions};
 use crate::mqtt::session::Parts;
 use crate::protocol::{ConnKind, GatewayReply};
+use crate::routing::ack_subject;
 use crate::subjects::reserved::{api_request, is_api, is_consumer_feedback, is_jetstream_subscription};
 use crate::subjects::subject;
 
@@ -217,6 +218,8 @@ impl Sender<'_> {
         while let Some(routed) = GatewayReply::parse(subject) {
             subject = routed.reply;
         }
+        // The stored subject that follows the ack subject of a delivery is not part of it.
+        let subject = ack_subject(subject);
         if is_api(subject) || subject.iter().copied().any(subject::is_forbidden) {
             return false;
         }

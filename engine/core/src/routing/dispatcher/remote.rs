@@ -9,6 +9,7 @@ use crate::protocol::errors::CloseReason;
 use crate::protocol::publisher_header::without_stamp;
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::{overflow_bytes, LINK_BACKLOG_BYTES};
+use crate::routing::ack_subject;
 use crate::routing::dispatcher::{is_nearly_full, Dispatcher};
 use crate::routing::forwarding_rules::can_forward;
 use crate::settings::Settings;
@@ -150,7 +151,7 @@ impl Dispatcher<'_> {
             self.server_traffic.count_sent(conn.kind, body_bytes as u64);
         }
         if !IS_FOR_SITE {
-            conn.grant_reply(message.reply, message.now_ns);
+            conn.grant_reply(ack_subject(message.reply), message.now_ns);
         }
         self.output.mark_dirty(conn, peer.conn);
         let pending_max = self.settings.pending_max;

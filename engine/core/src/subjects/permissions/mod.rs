@@ -32,6 +32,8 @@ pub const RESPONSES_EXPIRES_NS_DEFAULT: i64 = 120_000_000_000;
 
 /// The entries that the control plane adds to the deny lists of a leafnode connection between two JetStream domains.
 const DOMAIN_BOUNDARY: [&str; 3] = ["$JS.API.>", "$KV.>", "$OBJ.>"];
+/// The entries that it adds for the users in the account of an auth callout.
+const CALLOUT_SUBJECTS: [&str; 2] = ["$SYS.REQ.USER.AUTH", "$SYS._INBOX.>"];
 
 /// The `allow_responses` limits. Negative values mean unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,12 +140,13 @@ impl Permissions {
         if !subject::has_wildcard(filter) {
             return self.can_publish(filter);
         }
-        // These entries say nothing about rights: the same subjects cross the link below the prefix of a domain.
-        let is_domain_boundary = |entry: &[u8]| {
-            is_leafnode && !filter.starts_with(b"$") && DOMAIN_BOUNDARY.iter().any(|each| each.as_bytes() == entry)
+        // The entries that the server adds by itself must not keep every user from republishing to `>`.
+        let is_built_in = |entry: &[u8]| {
+            let is_listed = |list: &[&str]| list.iter().any(|each| each.as_bytes() == entry);
+            !filter.starts_with(b"$") && (is_listed(&CALLOUT_SUBJECTS) || (is_leafnode && is_listed(&DOMAIN_BOUNDARY)))
         };
         let denies = |filter: &[u8]| {
-            self.publish_deny.subjects().any(|entry| subject::overlap(entry, filter) && !is_domain_boundary(entry))
+            self.publish_deny.subjects().any(|entry| subject::overlap(entry, filter) && !is_built_in(entry))
         };
         self.publish_filters().any(|allowed| subject::covers(allowed, filter))
             && !denies(filter)
