@@ -37,11 +37,11 @@ class RouterLink:
         """Set once the router has processed the subscriptions."""
         self.is_connected = False
 
-    def publish(self, subject: str, body: bytes, *, reply: str = "") -> None:
+    def publish(self, subject: str, body: bytes, *, reply: str = "", headers: bytes = b"") -> None:
         """Publish a message, buffering it while disconnected. A reply subject that would break the line gets nothing."""
         if not is_argument(subject):
             return
-        self._outbox += encode_publish(subject, body, reply=reply)
+        self._outbox += encode_publish(subject, body, reply=reply, headers=headers)
         self._has_more.set()
 
     async def run(self, on_messages: Callable[[Sequence[Message]], Awaitable[None]]) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final
 
@@ -13,7 +11,7 @@ import trio
 from services.shared.config.options.tls import TlsOptions
 from services.shared.files.jwt_store import decode_jwt
 from services.shared.net.https import build_client_context, describe_http_error
-from services.shared.net.replies import PendingRequests
+from services.shared.net.requester import Publish, Requester
 from services.shared.net.tls_files import load_roots
 from services.shared.wire.client_protocol import Message
 from services.shared.wire.quote import quote
@@ -34,17 +32,15 @@ class FetchError(Exception):
 class PeerLookups:
     """Pending lookups. `publish` sends a request with a reply subject under `inbox`."""
 
-    def __init__(self, inbox: str, publish: Callable[[str, str], None]) -> None:
+    def __init__(self, inbox: str, publish: Publish) -> None:
         self._inbox = inbox
-        self._publish = publish
-        self._request_ids = itertools.count(1)
-        self._pending = PendingRequests[Message]()
+        self._requester = Requester[Message](publish, prefix=f"{inbox}.", new_event=trio.Event)
 
     async def find(self, account: str, *, timeout_s: float) -> str:
         """Return an account's unverified JWT. Raise FetchError if no server has it."""
-        reply, reason = f"{self._inbox}.{next(self._request_ids)}", "fetching jwt timed out"
-        with self._pending.expect(reply) as replies, trio.move_on_after(timeout_s) as waiting:
-            self._publish(f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.LOOKUP", reply)
+        subject = f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.LOOKUP"
+        reason = "fetching jwt timed out"
+        with self._requester.send(subject, b"") as replies, trio.move_on_after(timeout_s) as waiting:
             while True:
                 response = await replies.next()
                 reason = "account jwt not found"
@@ -57,7 +53,7 @@ class PeerLookups:
 
     def on_message(self, message: Message) -> bool:
         """Handle a lookup response. Return False for any other message."""
-        self._pending.deliver(message.subject, message)
+        self._requester.deliver(message.subject, message)
         return message.subject.startswith(f"{self._inbox}.")
 
 

@@ -6,7 +6,6 @@ The relay has its own link because the main link is not read while an update is 
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -14,7 +13,7 @@ import msgspec
 import trio
 
 from services.resolver.link import RouterLink
-from services.shared.net.replies import PendingRequests
+from services.shared.net.requester import Requester
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.wire import internal_subjects as subjects
@@ -34,8 +33,9 @@ class Relay:
         self._link = RouterLink(dialer, [(subject, "") for subject in subscriptions], on_connect=self.announce)
         self._on_lookup = on_lookup
         self._on_sync = on_sync
-        self._request_ids = itertools.count()
-        self._acks = PendingRequests[Message]()
+        self._requester = Requester[Message](
+            self._link.publish, prefix=f"{subjects.ACCOUNTS_ACK}.", new_event=trio.Event
+        )
 
     async def run(self) -> None:
         """Serve until cancelled."""
@@ -56,9 +56,8 @@ class Relay:
         return "; ".join(filter(None, errors))
 
     async def _push_to(self, role: str, tokens: Mapping[str, str]) -> str:
-        reply = f"{subjects.ACCOUNTS_ACK}.{next(self._request_ids)}"
-        with self._acks.expect(reply) as acks, trio.move_on_after(ACK_TIMEOUT_S):
-            self._link.publish(subjects.account_updates(role), msgspec.json.encode(tokens), reply=reply)
+        body = msgspec.json.encode(tokens)
+        with self._requester.send(subjects.account_updates(role), body) as acks, trio.move_on_after(ACK_TIMEOUT_S):
             # "No responders" counts as success: that role synchronizes when it starts.
             return (await acks.next()).payload.decode(errors="replace")
         return f"the {role} did not acknowledge within {ACK_TIMEOUT_S:g} s"
@@ -70,7 +69,7 @@ class Relay:
             elif message.subject == subjects.ACCOUNTS_SYNC:
                 self._synchronize(message.payload)
             else:
-                self._acks.deliver(message.subject, message)
+                self._requester.deliver(message.subject, message)
 
     def _synchronize(self, request: bytes) -> None:
         try:

@@ -89,9 +89,7 @@ class Resolver:
         self._link = RouterLink(self._dialer, subjects, on_connect=self._on_link_connected)
         log.on_internal_error = lambda: self._link.publish(INTERNAL_ERRORS, RESOLVER_ROLE.encode())
         self._relay = self._make_relay() if plan.is_separate else None
-        self._peer_lookups = PeerLookups(
-            self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply)
-        )
+        self._peer_lookups = PeerLookups(self._inbox, self._link.publish)
         self._url_lookups = UrlLookups(operators.url, operators.url_tls) if operators.url else None
         self._account_server: AccountServer | None = None
         self._account_server_fd = plan.sockets.get(ACCOUNT_SERVER_LISTENER)

@@ -24,6 +24,7 @@ from services.jetstream_node.transport.requester import Requester, generate_toke
 from services.shared.engine.queries import SourceView
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import ErrorInfo
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _SOURCING_UNSUPPORTED: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
@@ -52,12 +53,6 @@ class OriginConsumer(Struct, frozen=True, kw_only=True):
     heartbeat_s: float
 
 
-class _Error(Struct, frozen=True):
-    code: int = 500
-    err_code: int = 0
-    description: str = ""
-
-
 class _Config(Struct, frozen=True):
     ack_policy: str = ""
     idle_heartbeat: int = 0
@@ -69,7 +64,7 @@ class _Delivered(Struct, frozen=True):
 
 
 class _Body(Struct, frozen=True):
-    error: _Error | None = None
+    error: ErrorInfo | None = None
     config: _Config | None = None
     delivered: _Delivered = _Delivered()
     num_pending: int = 0

@@ -1,10 +1,11 @@
-"""Request/reply messaging through the engine."""
+"""The requests of this role, in any account: to the other nodes, and to the origins of mirrors and sources."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -13,7 +14,8 @@ from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.transport.tags import RESPONSE_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message, Subscription
-from services.shared.net.replies import PendingRequests, Replies
+from services.shared.net import requester
+from services.shared.net.replies import collect
 from services.shared.wire.base62 import to_base62
 
 _INBOX_PREFIX: Final = "$JSC.R."
@@ -34,12 +36,13 @@ class Requester:
         self.use_scopes = use_scopes
         self._store = store
         self._publish = publish
-        self._pending = PendingRequests[Delivery]()
+        self._by_account: dict[int, requester.Requester[Delivery]] = {}
         self._inboxes: set[tuple[int, str]] = set()
 
     def on_message(self, event: Delivery) -> None:
         """Pass the response in a delivery to the pending request."""
-        self._pending.deliver(event.subject, event)
+        if (sender := self._by_account.get(event.account)) is not None:
+            sender.deliver(event.subject.decode(errors="replace"), event)
 
     def open_inbox(self, account: int, inbox_prefix: str) -> None:
         """Subscribe to the responses under a prefix."""
@@ -85,12 +88,13 @@ class Requester:
         With `use_scopes`, the reply subject contains `inbox_scope`.
         """
         with self._send(account, subject, headers, body, _INBOX_PREFIX, inbox_scope) as replies:
-            return next(iter(await replies.collect(timeout_s=timeout_s)), None)
+            return next(iter(await collect(replies, timeout_s=timeout_s)), None)
 
     @contextmanager
     def _send(
         self, account: int, subject: str, headers: bytes, body: bytes, inbox_prefix: str, inbox_scope: str = ""
-    ) -> Iterator[Replies[Delivery]]:
+    ) -> Iterator[requester.Inbox[Delivery]]:
+        # The reply subject is random, because a prefix is shared with other nodes or with this node's last run.
         reply, temporary = inbox_prefix + generate_token(), []
         if self.use_scopes and inbox_scope:
             reply = f"{inbox_prefix}{inbox_scope}.{generate_token()}"
@@ -99,12 +103,20 @@ class Requester:
         else:
             self.open_inbox(account, inbox_prefix)
         try:
-            with self._pending.expect(reply.encode()) as replies:
-                self._publish([Message(account, subject.encode(), body, reply.encode(), headers)])
+            with self._in_account(account).send(subject, body, headers=headers, reply=reply) as replies:
                 yield replies
         finally:
             if temporary:
                 self._store.unsubscribe(temporary)
+
+    def _in_account(self, account: int) -> requester.Requester[Delivery]:
+        if account not in self._by_account:
+            publish = partial(self._publish_one, account)
+            self._by_account[account] = requester.Requester(publish, prefix=_INBOX_PREFIX, new_event=trio.Event)
+        return self._by_account[account]
+
+    def _publish_one(self, account: int, subject: str, body: bytes, *, reply: str, headers: bytes) -> None:
+        self._publish([Message(account, subject.encode(), body, reply.encode(), headers)])
 
 
 def generate_token(length: int = _TOKEN_CHARS) -> str:

@@ -13,15 +13,12 @@ from collections.abc import Awaitable, Callable
 from socket import socket
 from typing import Final
 
-from services.shared.wire.client_protocol import (
-    MESSAGE_OPERATIONS,
-    encode_publish,
-    parse_message_line,
-    split_line,
-)
+from services.shared.net.requester import Requester
+from services.shared.wire.client_protocol import Delivered, Message, ServerParser, encode_publish
 
 LINE_BYTES_MAX: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 512 * 1024 * 1024
+_READ_BYTES: Final = 256 * 1024
 IN_FLIGHT_MAX: Final = 64
 """Maximum number of concurrent requests; further requests wait."""
 
@@ -53,10 +50,8 @@ class Link:
 
     def __init__(self, connect: Callable[[], Awaitable[socket]]) -> None:
         self._connect = connect
-        self._inbox = f"_INBOX.{os.urandom(11).hex()}"
-        self._request_count = 0
-        self._pending: dict[str, asyncio.Queue[bytes | LinkLostError]] = {}
-        """The replies to each request, by reply subject."""
+        prefix = f"_INBOX.{os.urandom(11).hex()}."
+        self._requester = Requester[Message](self._publish, prefix=prefix, new_event=asyncio.Event)
         self._subscriptions: dict[bytes, tuple[str, Callable[[bytes], None]]] = {}
         """The subject and the handler, by subscription ID."""
         self._request_slots = asyncio.Semaphore(IN_FLIGHT_MAX)
@@ -93,70 +88,65 @@ class Link:
                 await self._send_request(subject, body, on_reply, timeout_s=timeout_s)
 
     async def _send_request(self, subject: str, body: bytes, on_reply: ReplyHandler, *, timeout_s: float) -> None:
-        writer = await self._open_writer()
-        self._request_count += 1
-        reply = f"{self._inbox}.{self._request_count}"
-        replies = self._pending[reply] = asyncio.Queue()
+        await self._open()
         try:
-            writer.write(encode_publish(subject, body, reply=reply))
-            async with asyncio.timeout(timeout_s):
-                while isinstance(outcome := await replies.get(), bytes):
-                    if on_reply(outcome):
-                        return
-            raise outcome
+            with self._requester.send(subject, body) as inbox:
+                async with asyncio.timeout(timeout_s):
+                    while True:
+                        reply = await inbox.next()
+                        if reply.headers and not reply.payload:
+                            raise NoRespondersError
+                        if on_reply(reply.payload):
+                            return
         except TimeoutError:
             return
-        except ConnectionError as error:
-            raise RouterDisconnectedError("lost the connection to the router") from error
-        finally:
-            del self._pending[reply]
+
+    def _publish(self, subject: str, body: bytes, *, reply: str, headers: bytes) -> None:
+        if self._writer is None:
+            raise RouterDisconnectedError("lost the connection to the router")
+        self._writer.write(encode_publish(subject, body, reply=reply, headers=headers))
 
     async def wait_disconnected(self) -> None:
         """Open the link if necessary and wait until it closes. Raises LinkLostError if it cannot be opened."""
-        await self._open_writer()
+        await self._open()
         if self._reader_task is not None:
             await asyncio.wait([self._reader_task])
 
-    async def _open_writer(self) -> asyncio.StreamWriter:
+    async def _open(self) -> None:
         async with self._connect_lock:
             if self._writer is not None:
-                return self._writer
+                return
             try:
                 reader, self._writer = await asyncio.open_connection(sock=await self._connect(), limit=LINE_BYTES_MAX)
             except OSError as error:
                 raise LinkLostError(f"cannot connect to the router: {error}") from error
-            self._writer.write(f"SUB {self._inbox}.* 1\r\n".encode())
+            self._writer.write(f"SUB {self._requester.wildcard} 1\r\n".encode())
             for sid, (subject, _) in self._subscriptions.items():
                 self._writer.write(f"SUB {subject} {sid.decode()}\r\n".encode())
             self._reader_task = asyncio.create_task(self._read_loop(reader, self._writer))
-            return self._writer
 
     async def _read_loop(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        parser = ServerParser(line_bytes_max=LINE_BYTES_MAX, message_bytes_max=REPLY_BYTES_MAX)
         try:
-            while line := await reader.readline():
-                operation, *arguments = split_line(line)
-                if operation in MESSAGE_OPERATIONS:
-                    await self._read_message(reader, operation, arguments)
-                elif operation == b"PING":
-                    writer.write(b"PONG\r\n")
-        except (ConnectionError, asyncio.IncompleteReadError, ValueError):
-            pass  # the link is unusable after any of these
+            while data := await reader.read(_READ_BYTES):
+                for item in parser.feed(data):
+                    if isinstance(item, Delivered):
+                        self._on_message(item)
+                    elif item.operation == b"PING":
+                        writer.write(b"PONG\r\n")
+        except (ConnectionError, ValueError):
+            pass  # the link is unusable after either
         finally:
             self._writer = None
             writer.close()
-            for replies in self._pending.values():
-                replies.put_nowait(RouterDisconnectedError("the router disconnected"))
+            for inbox in self._requester.inboxes:
+                inbox.fail(RouterDisconnectedError("the router disconnected"))
 
-    async def _read_message(self, reader: asyncio.StreamReader, operation: bytes, arguments: list[bytes]) -> None:
-        line = parse_message_line(operation, arguments)
-        if line.total_bytes > REPLY_BYTES_MAX:
-            raise ValueError(f"reply of {line.total_bytes} bytes exceeds the limit of {REPLY_BYTES_MAX}")
-        message = line.to_message(await reader.readexactly(line.following_bytes))
-        if (subscription := self._subscriptions.get(line.sid)) is not None:
-            subscription[1](message.payload)
-        elif (replies := self._pending.get(message.subject)) is not None:
-            is_no_responders = operation == b"HMSG" and not message.payload
-            replies.put_nowait(NoRespondersError() if is_no_responders else message.payload)
+    def _on_message(self, item: Delivered) -> None:
+        if (subscription := self._subscriptions.get(item.sid)) is not None:
+            subscription[1](item.message.payload)
+        else:
+            self._requester.deliver(item.message.subject, item.message)
 
 
 async def repeat_once(request: Callable[[], Awaitable[bytes]], *, after_s: float) -> bytes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -14,8 +13,10 @@ from msgspec import Struct
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import MqttEngine
-from services.shared.net.replies import PendingRequests
+from services.shared.net.replies import collect
+from services.shared.net.requester import Requester
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import ErrorInfo
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 IN_FLIGHT_MAX: Final = 128
@@ -39,16 +40,10 @@ class RejectedError(StoreError):
         self.err_code = err_code
 
 
-class _Error(Struct):
-    code: int = 0
-    err_code: int = 0
-    description: str = ""
-
-
 class Response(Struct):
     """The part that all API responses and PubAcks have."""
 
-    error: _Error | None = None
+    error: ErrorInfo | None = None
 
 
 _Response = TypeVar("_Response", bound=Response)
@@ -74,13 +69,11 @@ class JetStreamClient:
     def __init__(self, engine: MqttEngine, *, account: int, inbox: str, tag: int) -> None:
         self._engine = engine
         self._account = account
-        self._inbox = inbox
         self._tag = tag
-        self._numbers = itertools.count()
-        self._pending = PendingRequests[Delivery]()
+        self._requester = Requester[Delivery](self._publish, prefix=inbox, new_event=trio.Event)
         self._slots = trio.Semaphore(IN_FLIGHT_MAX)
         self._answered_at = -math.inf
-        engine.subscribe(account, f"{self._inbox}*", tag=tag)
+        engine.subscribe(account, self._requester.wildcard, tag=tag)
 
     @property
     def api_prefix(self) -> str:
@@ -91,7 +84,10 @@ class JetStreamClient:
         return TIMEOUT_S
 
     def on_response(self, message: Delivery) -> None:
-        self._pending.deliver(message.subject, message)
+        self._requester.deliver(message.subject.decode(errors="replace"), message)
+
+    def _publish(self, subject: str, payload: bytes, *, reply: str, headers: bytes) -> None:
+        self._engine.publish(Message(self._account, subject.encode(), payload, reply.encode(), headers), tag=self._tag)
 
     async def request(
         self, subject: str, payload: bytes, *, timeout_s: float, headers: bytes = b"", is_batch: bool = False
@@ -100,14 +96,12 @@ class JetStreamClient:
 
         A batch ends with a status message.
         """
-        reply = f"{self._inbox}{next(self._numbers)}".encode()
 
         def is_last(message: Delivery) -> bool:
             return not is_batch or bool(status(message))
 
-        with self._pending.expect(reply) as replies:
-            self._engine.publish(Message(self._account, subject.encode(), payload, reply, headers), tag=self._tag)
-            found = await replies.collect(timeout_s=timeout_s, is_last=is_last)
+        with self._requester.send(subject, payload, headers=headers) as inbox:
+            found = await collect(inbox, timeout_s=timeout_s, is_last=is_last)
         return found if found and is_last(found[-1]) and status(found[-1]) != b"503" else []
 
     async def retry(

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+import trio
+
 from services.router.system.client import SystemClient
 from services.shared.engine.events import Delivery
-from services.shared.net.replies import PendingRequests
+from services.shared.net.replies import collect
+from services.shared.net.requester import Requester
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -26,8 +28,7 @@ class PeerRequests:
         self._inbox = inbox
         self._log = log
         self._handlers: dict[int, Callable[[Delivery], None]] = {}
-        self._request_ids = itertools.count()
-        self._pending = PendingRequests[bytes]()
+        self._requester = Requester[bytes](self.send, prefix=f"{inbox}.R.", new_event=trio.Event)
         self._has_response_inbox = False
         self.server_id: Final = server_id
 
@@ -53,8 +54,10 @@ class PeerRequests:
             handler(event)
         return handler is not None
 
-    def send(self, subject: str, body: bytes, *, reply: str) -> None:
-        self._system_client.publish(account=self.account, subject=subject.encode(), reply=reply.encode(), body=body)
+    def send(self, subject: str, body: bytes, *, reply: str, headers: bytes = b"") -> None:
+        self._system_client.publish(
+            account=self.account, subject=subject.encode(), reply=reply.encode(), headers=headers, body=body
+        )
 
     def respond(self, request: Delivery, body: bytes) -> None:
         self._system_client.publish(account=self.account, subject=request.reply, body=body)
@@ -65,15 +68,13 @@ class PeerRequests:
         """Send a request and return its responses, up to the one that `is_last` or the timeout."""
         if not self._has_response_inbox:
             self._has_response_inbox = True
-            self.serve(f"{self._inbox}.R.*", self._on_response)
-        reply = f"{self._inbox}.R.{next(self._request_ids)}"
-        with self._pending.expect(reply.encode()) as replies:
-            self.send(subject, body, reply=reply)
-            return await replies.collect(timeout_s=timeout_s, is_last=is_last)
+            self.serve(self._requester.wildcard, self._on_response)
+        with self._requester.send(subject, body) as inbox:
+            return await collect(inbox, timeout_s=timeout_s, is_last=is_last)
 
     def _on_response(self, event: Delivery) -> None:
         if event.payload:
-            self._pending.deliver(event.subject, event.payload)
+            self._requester.deliver(event.subject.decode(errors="replace"), event.payload)
 
     def decode(self, payload: bytes, message_type: type[T]) -> T | None:
         """Decode another server's message, or return None if it is malformed. Any system user can send one."""

@@ -29,7 +29,6 @@ from services.shared.client.handshake import (
 from services.shared.client.local import open_local_link
 from services.shared.client.settings import Address, ConnectionSettings, parse_urls
 from services.shared.wire.client_protocol import (
-    MESSAGE_OPERATIONS,
     Message,
     MessageLine,
     encode_publish,
@@ -262,7 +261,7 @@ class Client:
             while line := await link.reader.readline():
                 self._received += 1
                 operation, *arguments = split_line(line)
-                if operation in MESSAGE_OPERATIONS:
+                if operation in (b"MSG", b"HMSG"):
                     await self._read_message(link, parse_message_line(operation, arguments))
                 elif operation == b"PING":
                     link.writer.write(b"PONG\r\n")

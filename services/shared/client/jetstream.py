@@ -18,7 +18,7 @@ from services.shared.client.client import Client, RequestError
 from services.shared.client.errors import CommandError
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import SequencePair
+from services.shared.wire.jetstream_values import ErrorInfo, SequencePair
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 
 T = TypeVar("T")
@@ -96,15 +96,8 @@ class ConsumerInfo(msgspec.Struct, frozen=True):
     num_ack_pending: int = 0
 
 
-class ResponseError(msgspec.Struct, frozen=True):
-    """The `error` object of a response or of a publish acknowledgement."""
-
-    description: str = ""
-    err_code: int = 0
-
-
 class _Response(msgspec.Struct, frozen=True):
-    error: ResponseError | None = None
+    error: ErrorInfo | None = None
 
 
 class _Page(msgspec.Struct, frozen=True):

@@ -1,78 +1,59 @@
-"""Matches replies to the trio tasks that wait for them. The callers send the requests, each in its own way."""
+"""Waits for replies under trio, also for those that are no NATS messages, such as the results of the stream worker."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Generic, Self, TypeVar
+from typing import Generic, TypeVar
 
 import trio
+
+from services.shared.net.requester import Inbox
 
 Reply = TypeVar("Reply")
 
 
-class Replies(Generic[Reply]):
-    """The replies to one request, in the order of their arrival. They are kept while its `with` block runs.
+async def collect(
+    inbox: Inbox[Reply], *, timeout_s: float, is_last: Callable[[Reply], bool] = lambda reply: True
+) -> list[Reply]:
+    """Return the replies up to the one that `is_last`, or those that arrived before the timeout."""
+    replies: list[Reply] = []
+    with trio.move_on_after(timeout_s):
+        while not replies or not is_last(replies[-1]):
+            replies.append(await inbox.next())
+    return replies
 
-    One task at a time may wait. A memory channel would allow more, but takes longer to set up for each request.
-    """
 
-    __slots__ = ("_arrived", "_key", "_pending", "_task")
+class _Expectation(Generic[Reply]):
+    """A class is quicker than `contextmanager`, and every request to the stream worker takes one."""
 
-    def __init__(self, pending: dict[Hashable, Self], key: Hashable) -> None:
-        self._pending = pending
+    __slots__ = ("_inboxes", "_key")
+
+    def __init__(self, inboxes: dict[Hashable, Inbox[Reply]], key: Hashable) -> None:
+        self._inboxes = inboxes
         self._key = key
-        self._arrived: deque[Reply] = deque()
-        self._task: trio.lowlevel.Task | None = None
 
-    def __enter__(self) -> Self:
-        self._pending[self._key] = self
-        return self
+    def __enter__(self) -> Inbox[Reply]:
+        inbox: Inbox[Reply] = Inbox(trio.Event)
+        self._inboxes[self._key] = inbox
+        return inbox
 
     def __exit__(self, *_: object) -> None:
-        del self._pending[self._key]
-
-    def add(self, reply: Reply) -> None:
-        self._arrived.append(reply)
-        if (task := self._task) is not None:
-            self._task = None
-            trio.lowlevel.reschedule(task)
-
-    async def next(self) -> Reply:
-        """Wait for a reply. One that has arrived is returned even if the caller's deadline has passed."""
-        if not self._arrived:
-            if self._task is not None:
-                raise trio.BusyResourceError("another task is waiting for the replies to this request")
-            self._task = trio.lowlevel.current_task()
-            await trio.lowlevel.wait_task_rescheduled(self._abort)
-        return self._arrived.popleft()
-
-    def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._task = None
-        return trio.lowlevel.Abort.SUCCEEDED
-
-    async def collect(self, *, timeout_s: float, is_last: Callable[[Reply], bool] = lambda reply: True) -> list[Reply]:
-        """Return the replies up to the one that `is_last`, or those that arrived before the timeout."""
-        replies: list[Reply] = []
-        with trio.move_on_after(timeout_s):
-            while not replies or not is_last(replies[-1]):
-                replies.append(await self.next())
-        return replies
+        del self._inboxes[self._key]
 
 
 class PendingRequests(Generic[Reply]):
-    """The requests that await replies, by reply subject or another key."""
+    """The requests that await replies, by a key of the caller's choice. The caller sends them."""
 
-    __slots__ = ("_by_key",)
+    __slots__ = ("_inboxes",)
 
     def __init__(self) -> None:
-        self._by_key: dict[Hashable, Replies[Reply]] = {}
+        self._inboxes: dict[Hashable, Inbox[Reply]] = {}
 
-    def expect(self, key: Hashable) -> Replies[Reply]:
+    def expect(self, key: Hashable) -> _Expectation[Reply]:
         """Return a context manager that keeps the replies for `key`."""
-        return Replies(self._by_key, key)
+        return _Expectation(self._inboxes, key)
 
     def deliver(self, key: Hashable, reply: Reply) -> None:
         """Pass a reply on, or drop it if its request has ended."""
-        if (replies := self._by_key.get(key)) is not None:
-            replies.add(reply)
+        if (inbox := self._inboxes.get(key)) is not None:
+            inbox.add(reply)

@@ -2,17 +2,18 @@
 
 Subjects are text in which bytes that are not UTF-8 are surrogate escapes.
 
-See `docs/design/operations.md#the-tools-client`.
+See `docs/design/operations.md#requests`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from services.shared.wire.lines import encode_operation
 
-MESSAGE_OPERATIONS: Final = (b"MSG", b"HMSG")
+_MESSAGE_OPERATIONS: Final = (b"MSG", b"HMSG")
 
 
 class Message(NamedTuple):
@@ -65,6 +66,66 @@ def parse_message_line(operation: bytes, arguments: Sequence[bytes]) -> MessageL
     if not 0 <= line.header_bytes <= line.total_bytes:
         raise ValueError("a message line has invalid sizes")
     return line
+
+
+class Delivered(NamedTuple):
+    """A message for the subscription `sid`."""
+
+    sid: bytes
+    message: Message
+
+
+class ControlLine(NamedTuple):
+    """Any other operation. `line` is all of it, as it was sent."""
+
+    operation: bytes
+    line: bytes
+
+
+class ServerParser:
+    """Parses what a server sends to a client, in pieces of any size."""
+
+    def __init__(self, *, line_bytes_max: int, message_bytes_max: float = math.inf) -> None:
+        self._line_bytes_max = line_bytes_max
+        self._message_bytes_max = message_bytes_max
+        self._buffer = bytearray()
+        self._searched_bytes = 0
+        self._awaited: MessageLine | None = None
+        """The message whose content is at the start of the buffer."""
+
+    def feed(self, data: bytes) -> Iterator[Delivered | ControlLine]:
+        """Yield the operations that `data` completes. Raise ValueError at a protocol error."""
+        self._buffer += data
+        while True:
+            if (awaited := self._awaited) is not None:
+                if len(self._buffer) < awaited.following_bytes:
+                    return
+                self._awaited = None
+                yield Delivered(awaited.sid, awaited.to_message(self._take(awaited.following_bytes)))
+            if not (line := self._take_line()):
+                return
+            operation, *arguments = split_line(line)
+            if operation not in _MESSAGE_OPERATIONS:
+                yield ControlLine(operation, line)
+                continue
+            self._awaited = parse_message_line(operation, arguments)
+            if self._awaited.total_bytes > self._message_bytes_max:
+                raise ValueError(f"a message exceeds {self._message_bytes_max} bytes")
+
+    def _take_line(self) -> bytes:
+        end = self._buffer.find(b"\n", self._searched_bytes)
+        if end >= 0:
+            self._searched_bytes = 0
+            return self._take(end + 1)
+        self._searched_bytes = len(self._buffer)
+        if self._searched_bytes > self._line_bytes_max:
+            raise ValueError(f"control line exceeds {self._line_bytes_max} bytes")
+        return b""
+
+    def _take(self, count: int) -> bytes:
+        taken = bytes(self._buffer[:count])
+        del self._buffer[:count]
+        return taken
 
 
 def encode_publish(subject: str, payload: bytes, *, reply: str = "", headers: bytes = b"") -> bytes:

@@ -56,11 +56,11 @@ class SequencePair(msgspec.Struct, frozen=True):
 
 
 class ErrorInfo(msgspec.Struct, frozen=True):
-    """The `error` object of a response."""
+    """The `error` object of a response or of a publish acknowledgement. Another server may leave out fields."""
 
-    code: int
-    err_code: int
-    description: str
+    code: int = 500
+    err_code: int = 0
+    description: str = ""
 
 
 def is_valid_name(text: str) -> bool:

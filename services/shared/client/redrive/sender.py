@@ -10,12 +10,12 @@ import msgspec
 
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, ResponseError, StreamInfo, retry
+from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
 from services.shared.client.redrive.letters import Header, Letter, get_message
 from services.shared.subjects.tokens import matches
 from services.shared.subjects.transform import find_reference
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import is_valid_name
+from services.shared.wire.jetstream_values import ErrorInfo, is_valid_name
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _PARTITION: Final = re.compile(r"\{\{\s*[pP]artition\s*\(.*\}\}")
@@ -54,7 +54,7 @@ class RejectedError(Exception):
 class _PubAck(msgspec.Struct, frozen=True):
     stream: str
     seq: int
-    error: ResponseError | None = None
+    error: ErrorInfo | None = None
 
 
 class Publish(msgspec.Struct, frozen=True, kw_only=True):

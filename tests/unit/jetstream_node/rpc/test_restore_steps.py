@@ -41,7 +41,9 @@ async def call_peer(execute, *, leads_until_s=float("inf")):
     publisher = SimpleNamespace(
         system=1,
         subjects=ClusterSubjects(cluster="C", domain=""),
-        publish=lambda _, subject, payload: requester.on_message(SimpleNamespace(subject=subject, payload=payload)),
+        publish=lambda account, subject, payload: requester.on_message(
+            SimpleNamespace(account=account, subject=subject, payload=payload)
+        ),
     )
     file = SimpleNamespace(node_id=CALLER, meta_id=9)
     server = RpcServer(SimpleNamespace(execute=execute), leaders, meta, Mock(), publisher, file, Mock(), Mock())

@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.shared.net.replies import PendingRequests
+from services.shared.net.replies import PendingRequests, collect
 
 
 async def deliver_to_waiting_task(pending, key, *replies):
@@ -27,15 +27,15 @@ async def test_reply_to_an_ended_request_is_dropped(autojump_clock):
         pending.deliver("a", "unread")
     pending.deliver("a", "late")
     with pending.expect("a") as replies:
-        assert await replies.collect(timeout_s=1) == []
+        assert await collect(replies, timeout_s=1) == []
 
 
 async def test_reply_after_a_cancelled_wait_is_kept(autojump_clock):
     pending = PendingRequests()
     with pending.expect("a") as replies:
-        assert await replies.collect(timeout_s=1) == []
+        assert await collect(replies, timeout_s=1) == []
         pending.deliver("a", 1)
-        assert await replies.collect(timeout_s=0) == [1]
+        assert await collect(replies, timeout_s=0) == [1]
 
 
 @pytest.mark.parametrize(("last", "expected", "elapsed_s"), [(2, [1, 2], 0), (9, [1, 2, 3], 5)])
@@ -43,7 +43,7 @@ async def test_collection_ends_at_the_last_reply_or_the_timeout(autojump_clock, 
     pending = PendingRequests()
     with pending.expect("a") as replies:
         nursery.start_soon(deliver_to_waiting_task, pending, "a", 1, 2, 3)
-        assert await replies.collect(timeout_s=5, is_last=lambda reply: reply == last) == expected
+        assert await collect(replies, timeout_s=5, is_last=lambda reply: reply == last) == expected
     assert trio.current_time() == elapsed_s
 
 
@@ -57,7 +57,7 @@ async def test_second_waiting_task_is_refused_and_the_first_gets_the_reply(autoj
         async with trio.open_nursery() as nursery:
             nursery.start_soon(wait, replies)
             await wait_all_tasks_blocked()
-            with pytest.raises(trio.BusyResourceError):
+            with pytest.raises(RuntimeError, match="another task"):
                 await replies.next()
             pending.deliver("a", 1)
     assert received == [1]
