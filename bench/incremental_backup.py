@@ -13,7 +13,6 @@ It needs twice the bucket's size on disk, and exits with 1 if a transfer exceeds
 from __future__ import annotations
 
 import argparse
-import asyncio
 import hashlib
 import io
 import json
@@ -29,6 +28,8 @@ import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
+
+import trio
 
 from bench.comparison.topologies import HOST
 from bench.kit.api_client import ApiClient
@@ -135,20 +136,20 @@ def measure(directory: Path, *, keys: int, size: int, changed: int) -> bool:
         with ApiClient(server.load_port) as client:
             config = {"name": STREAM, "subjects": ["$KV.bench.>"], "max_msgs_per_subject": 1}
             client.request_until_accepted(f"STREAM.CREATE.{STREAM}", json.dumps(config))
-            asyncio.run(put(server, range(keys), size))
+            trio.run(put, server, range(keys), size)
             if (count := client.request(f"STREAM.INFO.{STREAM}")["state"]["messages"]) != keys:
                 raise server.failure(f"the bucket has {count} of {keys} keys")
         kill_backup(server, location, after_bytes=total // 2)
         label = f"resumed after a kill at {stored_bytes(location) / total:.0%}"
         rows = [format_row(each, back_up(server, location, port), total) for each in (label, "unchanged")]
-        asyncio.run(put(server, random.Random(1).sample(range(keys), changed), size))
+        trio.run(put, server, random.Random(1).sample(range(keys), changed), size)
         rows.append(format_row(f"{changed / keys:.1%} changed", transfer := back_up(server, location, port), total))
-        expected = asyncio.run(hash_snapshot(server))
+        expected = trio.run(hash_snapshot, server)
     shutil.rmtree(storage.directory)
     with Server(launch, "tcp", storage=storage) as server:
         begin = time.monotonic()
         subprocess.run(command("restore", server, location), stdout=subprocess.DEVNULL, check=True)
-        seconds, is_equal = time.monotonic() - begin, asyncio.run(hash_snapshot(server)) == expected
+        seconds, is_equal = time.monotonic() - begin, trio.run(hash_snapshot, server) == expected
     rows.append(
         [f"restore; the snapshots {'are equal' if is_equal else 'DIFFER'}", MISSING, MISSING, f"{seconds:.1f} s"]
     )

@@ -9,7 +9,6 @@ restores that backup onto an empty store. The CPU time is that of the server and
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import resource
 import shlex
@@ -23,6 +22,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
+
+import trio
 
 from bench.kit.api_client import ApiClient
 from bench.kit.markdown import format_table
@@ -55,7 +56,7 @@ class Cost(NamedTuple):
         return self.tool_cpu_seconds + self.server_cpu_seconds
 
 
-async def publish(server: Server, *, count: int, size: int) -> None:
+async def publish(server: Server, count: int, size: int) -> None:
     async with connect(ConnectionSettings(url=server.address, timeout="120s")) as client:
         js, window = JetStream(client, side="server"), max(_WINDOW_BYTES // size, 1)
         for number in range(1, count + 1):
@@ -91,7 +92,7 @@ def measure(side: Side, *, count: int, size: int, rounds: int) -> Cost:
     with Server(side.launch, "tcp", storage=storage) as server:
         with ApiClient(server.load_port) as client:
             client.request_until_accepted("STREAM.CREATE.S", '{"name": "S", "subjects": ["s.*"]}')
-        asyncio.run(publish(server, count=count, size=size))
+        trio.run(publish, server, count, size)
         run_tool(side.back_up, backup, server)
     for _ in range(rounds):
         shutil.rmtree(storage.directory)

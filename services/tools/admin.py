@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import os
 from collections.abc import Mapping
+from functools import partial
 from typing import Final, TypedDict, get_args
 
 import msgspec
@@ -31,6 +31,7 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress, run_command
 from services.tools.removal import remove_nodes
 from services.tools.spread import SystemResponse, spread_clients
+from services.tools.tasks import run_async
 
 ACTION_TIMEOUT_S: Final = 120.0
 _ACTIONS: Final = {
@@ -131,7 +132,7 @@ def _parse_removal(parser: argparse.ArgumentParser, options: argparse.Namespace)
 
 
 def _remove(options: argparse.Namespace, removal: Removal) -> Mapping[str, object]:
-    return asyncio.run(remove_nodes(choose_connection(options, node=""), removal))
+    return run_async(remove_nodes, choose_connection(options, node=""), removal)
 
 
 def _run(options: argparse.Namespace) -> Mapping[str, object]:
@@ -149,7 +150,7 @@ def _run(options: argparse.Namespace) -> Mapping[str, object]:
     if options.node is None and not settings.local_node:
         raise CommandError("name the node, or run the command beside it")
     name = options.node or select_local_node(settings.local_node).router.server_name
-    return asyncio.run(_request(settings, action=options.action, node=name))
+    return run_async(partial(_request, settings, action=options.action, node=name))
 
 
 def choose_connection(options: argparse.Namespace, *, node: str | None) -> ConnectionSettings:

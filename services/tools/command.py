@@ -16,8 +16,9 @@ from services.shared.process.command_line import print_json, print_line
 
 INTERRUPTED: Final = 130
 TERMINATED: Final = 143
-TERMINATING: Final = threading.Event()
-"""Set by a SIGTERM that is handled, so that threads stop waiting."""
+STOPPING: Final = threading.Event()
+"""Set by a signal that the command handles, so that threads stop waiting."""
+_TERMINATING: Final = threading.Event()
 
 
 def progress(text: str) -> None:
@@ -26,8 +27,9 @@ def progress(text: str) -> None:
 
 
 def _terminate(*_: object) -> None:
-    TERMINATING.set()
-    signal.raise_signal(signal.SIGINT)  # asyncio has its own handler for that, which cancels the command
+    _TERMINATING.set()
+    STOPPING.set()
+    signal.raise_signal(signal.SIGINT)  # `run_async` has its own handler for that
 
 
 def run_command(
@@ -53,7 +55,7 @@ def run_command(
     finally:
         if on_sigterm is not None:
             signal.signal(signal.SIGTERM, on_sigterm)
-    if code and TERMINATING.is_set():
+    if code and _TERMINATING.is_set():
         code, problem = TERMINATED, "terminated; run the same command to resume"
     if problem:
         print(f"{program}: {problem}", file=sys.stderr)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 from typing import TypedDict
 
@@ -19,6 +18,7 @@ from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_s
 from services.shared.wire.jetstream_values import CAUSES, is_valid_name
 from services.shared.wire.plurals import counted
 from services.tools.command import progress, run_command
+from services.tools.tasks import run_async
 
 
 class Outcome(TypedDict):
@@ -72,7 +72,7 @@ def main(arguments: list[str]) -> int:
         parser.error(f"{options.to_subject!r} is not a valid subject without wildcards")
     if options.last_seq is not None and options.last_seq < options.first_seq:
         parser.error("--last-seq is below --first-seq")
-    return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
+    return run_command(parser.prog, lambda: run_async(_run, options), as_json=options.json)
 
 
 def _parse_count(text: str) -> int:

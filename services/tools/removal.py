@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from typing import Final, TypedDict
 
 import msgspec
+import trio
 
 from services.shared.client.client import Client, RequestError, connect
 from services.shared.client.errors import CommandError
@@ -47,7 +47,7 @@ async def remove_nodes(settings: ConnectionSettings, removal: Removal) -> Remova
                 cause = obstacle or "the nodes do not agree on a meta leader"
                 raise CommandError(f"no progress for {BLOCKED_MAX_S:.0f} s: {cause}. Run the same command to resume")
             leader_id = status.leader_id or ("" if status.is_blocked else leader_id)
-            await asyncio.sleep(STEP_INTERVAL_S)
+            await trio.sleep(STEP_INTERVAL_S)
     if names := ", ".join(removed or removal.nodes):
         result = f"removed {names}. A removed node joins again if it restarts or reconnects, so stop it for good"
     else:

@@ -5,14 +5,13 @@ A client chooses its next server itself. The command therefore works in rounds, 
 
 from __future__ import annotations
 
-import asyncio
 import json
 import math
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
 import msgspec
+import trio
 
 from services.shared.client.client import Client, RequestError
 from services.shared.client.errors import CommandError
@@ -111,11 +110,11 @@ def _describe(counts: Mapping[Node, int]) -> str:
 
 async def _list_nodes(client: Client, cluster: str) -> list[Node]:
     nodes = set[Node]()
-    with client.inbox(timeout_s=0) as inbox, suppress(TimeoutError):
+    with client.inbox(timeout_s=0) as inbox:
         request = json.dumps({"cluster": cluster, "exact_match": True}).encode()
         client.publish("$SYS.REQ.SERVER.PING", request, reply=inbox.subject)
         nodes.add(decode_json((await inbox.next()).payload, SystemResponse[object]).server)
-        async with asyncio.timeout(DISCOVERY_S):
+        with trio.move_on_after(DISCOVERY_S):
             while True:
                 nodes.add(decode_json((await inbox.next()).payload, SystemResponse[object]).server)
     return sorted(nodes, key=lambda node: node.name)
@@ -155,14 +154,14 @@ async def _close_oldest(client: Client, node: Node, count: int) -> int:
         reply = await client.request(f"$SYS.REQ.SERVER.{node.id}.KICK", json.dumps({"cid": cid}).encode())
         # The only error is that the client has gone meanwhile.
         closed += decode_json(reply.payload, SystemResponse[object]).error is None
-        await asyncio.sleep(1 / CLOSES_PER_SECOND)
+        await trio.sleep(1 / CLOSES_PER_SECOND)
     return closed
 
 
 async def _wait_for_reconnects(client: Client, nodes: Sequence[Node], before: int) -> dict[Node, int]:
     """Return the counts once they add up to `before` again, or the time is over."""
     for _ in range(round(RECONNECT_S / POLL_S)):
-        await asyncio.sleep(POLL_S)
+        await trio.sleep(POLL_S)
         if sum((counts := await _count_clients(client, nodes)).values()) >= before:
             break
     return counts

@@ -5,7 +5,6 @@ See `docs/design/operations.md#staged-streams`.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -28,6 +27,7 @@ from services.shared.client.jetstream import JetStream, StreamInfo, StreamState,
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.stored_formats import PARTS_FORMAT
+from services.tools.tasks import Job, open_tasks
 
 FRAGMENT_OVERHEAD_BYTES: Final = 512
 CONSUMERS_PER_BATCH: Final = 16
@@ -83,20 +83,18 @@ async def load_messages(js: JetStream, stream: str, batches: Iterable[Batch]) ->
 
     The server holds the fragments of only one batch, so a batch that needs several travels alone.
     """
-    in_flight, after_seq = deque[asyncio.Task[StreamState]](), 0
-    try:
+    in_flight, after_seq = deque[Job[StreamState]](), 0
+    async with open_tasks() as tasks:
         for batch in batches:
             is_whole = len(batch.entries) + 2 * FRAGMENT_OVERHEAD_BYTES <= js.client.info.max_payload
             while len(in_flight) > is_whole:
-                await in_flight.popleft()
-            in_flight.append(asyncio.create_task(load(js, stream, ImportBatch(batch.entries, after_seq=after_seq))))
+                await in_flight.popleft().result()
+            job = Job(partial(load, js, stream, ImportBatch(batch.entries, after_seq=after_seq)))
+            await tasks.start(job.run)
+            in_flight.append(job)
             after_seq = batch.summary.last_seq
-        while in_flight:
-            await in_flight.popleft()
-    finally:
-        for task in in_flight:
-            task.cancel()
-        await asyncio.gather(*in_flight, return_exceptions=True)
+        for job in in_flight:
+            await job.result()
 
 
 async def define_consumers(js: JetStream, stream: str, configs: Mapping[str, JsonObject]) -> None:

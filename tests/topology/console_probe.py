@@ -3,12 +3,13 @@
 It reads a JSON object from stdin, and prints for each way the names of the logins that were admitted.
 """
 
-import asyncio
 import http.client
 import json
 import ssl
 import sys
 from urllib.parse import urlsplit
+
+import trio
 
 from services.shared.client.client import Access, Client
 from services.shared.client.credentials import Login, parse_credentials
@@ -22,12 +23,14 @@ UNVERIFIED.check_hostname, UNVERIFIED.verify_mode = False, ssl.CERT_NONE
 
 async def is_admitted_as_client(address, credentials):
     login = parse_credentials(credentials["creds"]) if "creds" in credentials else Login(**credentials)
-    client = Client(ConnectionSettings(url=address), Access(login, TlsPolicy(lambda: UNVERIFIED, False, False, False)))
-    try:
-        await client.connect()
-    except CommandError:
-        return False
-    client.close()
+    access = Access(login, TlsPolicy(lambda: UNVERIFIED, False, False, False))
+    async with trio.open_nursery() as nursery:
+        client = Client(ConnectionSettings(url=address), access, start_task=nursery.start_soon)
+        try:
+            await client.connect()
+        except CommandError:
+            return False
+        client.close()
     return True
 
 
@@ -49,7 +52,7 @@ def is_admitted_to_console(url, headers, credentials):
 def main():
     task = json.load(sys.stdin)
     logins = task["logins"].items()
-    admitted = {"client": [name for name, each in logins if asyncio.run(is_admitted_as_client(task["client"], each))]}
+    admitted = {"client": [name for name, each in logins if trio.run(is_admitted_as_client, task["client"], each)]}
     for way, (url, headers) in task["consoles"].items():
         admitted[way] = [name for name, each in logins if is_admitted_to_console(url, headers, each)]
     json.dump(admitted, sys.stdout)

@@ -1,22 +1,26 @@
-"""A NATS client for the operator tools: requests and inboxes, on raw bytes and with a deadline on every wait."""
+"""A NATS client for the operator tools: requests and inboxes, on raw bytes and with a deadline on every wait.
+
+It runs on trio and on asyncio.
+"""
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import itertools
 import secrets
 import ssl
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache, partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
+import anyio
 from msgspec.structs import replace
 
+from services.shared.client.connection import Connection
 from services.shared.client.credentials import Login, load_login, load_tls, renew_token, wants_tls
-from services.shared.client.errors import CommandError
+from services.shared.client.errors import CommandError, raise_first_error
 from services.shared.client.handshake import (
     Dial,
     Handshake,
@@ -28,13 +32,8 @@ from services.shared.client.handshake import (
 )
 from services.shared.client.local import open_local_link
 from services.shared.client.settings import Address, ConnectionSettings, parse_urls
-from services.shared.wire.client_protocol import (
-    Message,
-    MessageLine,
-    encode_publish,
-    parse_message_line,
-    split_line,
-)
+from services.shared.net import requester
+from services.shared.wire.client_protocol import ControlLine, Delivered, Message, encode_publish
 from services.shared.wire.lines import is_argument
 from services.shared.wire.quote import find_quoted
 from services.shared.wire.untrusted_json import decode_json
@@ -43,6 +42,9 @@ CONNECT_S: Final = 12.0
 """The time to reach any one of the servers, unless the timeout for responses is longer."""
 SERVER_S_MIN: Final = 3.0
 _REPLIES_SID: Final = b"0"
+
+StartTask: TypeAlias = Callable[[Callable[[], Coroutine[None, None, None]]], object]
+"""Runs a function in the background, like `start_soon` of a task group."""
 
 
 class RequestError(CommandError):
@@ -54,37 +56,22 @@ class RequestError(CommandError):
         self.may_have_arrived = may_have_arrived
 
 
-class Inbox:
-    """Collects the messages for one subject. `asked` is the subject of the request that they answer, if any."""
+class Inbox(requester.Inbox[Message]):
+    """Collects the messages for one subject. A lost connection or a refusal raises RequestError."""
 
-    def __init__(self, subject: str, *, timeout_s: float, asked: str = "") -> None:
-        self.subject = subject
-        self.asked = asked
-        self.received = 0
+    def __init__(self, subject: str, *, timeout_s: float) -> None:
+        super().__init__(anyio.Event, subject=subject)
         self._timeout_s = timeout_s
-        self._queue: asyncio.Queue[Message | RequestError] = asyncio.Queue()
-
-    def put(self, item: Message | RequestError) -> None:
-        self.received += 1
-        self._queue.put_nowait(item)
-
-    def take_waiting(self) -> list[Message]:
-        """Return the messages that have arrived. Raise RequestError if the connection was lost."""
-        items = [self._queue.get_nowait() for _ in range(self._queue.qsize())]
-        if error := next((item for item in items if isinstance(item, RequestError)), None):
-            raise error
-        return [item for item in items if isinstance(item, Message)]
 
     async def next(self) -> Message:
         """Return the next message. Raise RequestError after the timeout, or if the connection was lost."""
-        try:
-            async with asyncio.timeout(self._timeout_s if self._queue.empty() else None):
-                item = await self._queue.get()
-        except TimeoutError:
-            raise RequestError(f"no response within {self._timeout_s:g} s") from None
-        if isinstance(item, RequestError):
-            raise item
-        return item
+        return await _wait_for(super().next, timeout_s=self._timeout_s)
+
+
+async def _wait_for(receive: Callable[[], Awaitable[Message]], *, timeout_s: float) -> Message:
+    with anyio.move_on_after(timeout_s):
+        return await receive()
+    raise RequestError(f"no response within {timeout_s:g} s")
 
 
 class Access(NamedTuple):
@@ -98,10 +85,12 @@ class Access(NamedTuple):
 class Client:
     """A lost connection fails what is waiting on it. The next request connects again, to any server of the cluster.
 
-    With `access`, the client takes no credentials or certificates from the settings, and connects only once.
+    `start_task` gets one task for each connection, which ends with it. With `access`, the client takes no credentials or
+    certificates from the settings, and connects only once.
     """
 
-    def __init__(self, settings: ConnectionSettings, access: Access | None = None) -> None:
+    def __init__(self, settings: ConnectionSettings, access: Access | None = None, *, start_task: StartTask) -> None:
+        self._start_task = start_task
         self.settings = settings
         self.servers = parse_urls(settings.url)
         """The configured servers. As text they have no credentials."""
@@ -121,38 +110,45 @@ class Client:
         )
         self._addresses = list(self.servers.addresses)
         self._prefix = settings.inbox_prefix or "_INBOX"
-        self._replies = f"{self._prefix}.{secrets.token_hex(11)}"
-        self._numbers = itertools.count(1)
-        self._inboxes: dict[str, Inbox] = {}
-        """By reply subject for a request, and otherwise by subscription ID."""
+        replies = f"{self._prefix}.{secrets.token_hex(11)}."
+        self._requester = requester.Requester[Message](self.publish, prefix=replies, new_event=anyio.Event)
+        self._sids = itertools.count(1)
+        self._subscriptions: dict[bytes, Inbox] = {}
         self._flushes: deque[Inbox] = deque()
         """One for each PING that awaits its PONG."""
-        self._link: Link | None = None
-        self._reading: asyncio.Task[None] | None = None
-        self._connecting = asyncio.Lock()
+        self._connection: Connection | None = None
+        self._refusal = ""
+        """The server's last error on this connection."""
+        self._connecting = anyio.Lock()
         self._failed_at_s, self._failure = 0.0, ""
         self._received = 0
 
     @property
     def is_connected(self) -> bool:
-        return self._link is not None
+        return self._connection is not None
 
-    async def connect(self) -> Link:
+    async def connect(self) -> Connection:
         """Return the connection, opening it if necessary. Raise RequestError with each server's cause."""
-        clock = asyncio.get_running_loop().time
-        asked_s = clock()
+        if self._connection is not None:
+            return self._connection  # without a pause, so that requests leave in the order of the calls
+        return await self._connect()
+
+    async def _connect(self) -> Connection:
+        asked_s = anyio.current_time()
         async with self._connecting:
-            if self._link is None and self.info.server_id and not self._is_roaming:
+            if self._connection is None and self.info.server_id and not self._is_roaming:
                 raise RequestError("the connection was lost", is_transient=False, may_have_arrived=False)
-            if self._link is None and self._failed_at_s <= asked_s:  # requests that wait together share one attempt
+            if (
+                self._connection is None and self._failed_at_s <= asked_s
+            ):  # requests that wait together share one attempt
                 self._failure = await self._try_servers()
-                self._failed_at_s = clock()
-            if self._link is None:
+                self._failed_at_s = anyio.current_time()
+            if self._connection is None:
                 raise RequestError(f"cannot connect to {self._failure}", may_have_arrived=False)
-            return self._link
+            return self._connection
 
     async def _try_servers(self) -> str:
-        clock, causes = asyncio.get_running_loop().time, list[str]()
+        causes = list[str]()
         if self.settings.local_node:
             try:
                 self._adopt(await open_local_link(self.settings.local_node, self._tls, timeout_s=CONNECT_S))
@@ -161,9 +157,9 @@ class Client:
             return ""
         if self.info.server_id and not self.servers.login:
             self._login = renew_token(self._login, self.settings)
-        deadline_s = clock() + max(CONNECT_S, self._timeout_s)
+        deadline_s = anyio.current_time() + max(CONNECT_S, self._timeout_s)
         for remaining in range(len(self._addresses), 0, -1):
-            if (left_s := deadline_s - clock()) <= 0:
+            if (left_s := deadline_s - anyio.current_time()) <= 0:
                 break
             address = self._addresses[0]
             try:
@@ -181,107 +177,105 @@ class Client:
         # The server names the login's limit only after the handshake, so the one from the last connection holds until then.
         was_lowered = self.info.max_payload < self.server_max_payload
         max_payload = min(link.info.max_payload, self.info.max_payload) if was_lowered else link.info.max_payload
-        self._link, self._tls, self.info = link, link.tls, replace(link.info, max_payload=max_payload)
+        self._tls, self.info = link.tls, replace(link.info, max_payload=max_payload)
         self.server_max_payload = link.info.max_payload
         self._discover(link.info)
-        link.writer.write(f"SUB {self._replies}.* ".encode() + _REPLIES_SID + b"\r\n")
-        self._reading = asyncio.create_task(self._read(link))
+        self._refusal = ""
+        self._connection = Connection(link.stream, on_item=self._on_item, on_lost=self._on_lost)
+        self._connection.write(b"SUB %b %b\r\n" % (self._requester.wildcard.encode(), _REPLIES_SID))
+        self._start_task(self._connection.run)
 
     def close(self, error: RequestError | None = None) -> None:
         """Drop the connection, and fail everything that waits on it."""
-        if self._link is not None and self._reading is not None:
-            self._link.writer.transport.abort()
-            self._reading.cancel()
-            self._link = None
-        for inbox in (*self._inboxes.values(), *self._flushes):
-            inbox.put(error or RequestError("the connection was closed"))
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+        for inbox in (*self._list_inboxes(), *self._flushes):
+            inbox.fail(error or RequestError("the connection was closed"))
         self._flushes.clear()
+
+    def _list_inboxes(self) -> list[requester.Inbox[Message]]:
+        return [*self._requester.inboxes, *self._subscriptions.values()]
 
     async def request(
         self, subject: str, payload: bytes = b"", *, headers: bytes = b"", timeout_s: float = 0
     ) -> Message:
         """Send a request and return its response, or raise RequestError. `timeout_s` can only lengthen the wait."""
         await self.connect()
-        reply, received = f"{self._replies}.{next(self._numbers)}", self._received
-        self._inboxes[reply] = inbox = Inbox(reply, timeout_s=max(timeout_s, self._timeout_s), asked=subject)
+        received = self._received
         try:
-            self.publish(subject, payload, reply=reply, headers=headers)
-            response = await inbox.next()
+            with self._requester.send(subject, payload, headers=headers) as inbox:
+                response = await _wait_for(inbox.next, timeout_s=max(timeout_s, self._timeout_s))
         except RequestError as error:
             if error.is_transient and self._received == received and self._is_roaming:
                 self.close(error)  # a server that has vanished never closes the connection
             raise
-        finally:
-            del self._inboxes[reply]
         if response.status.startswith("503") and not response.payload:
             raise RequestError("no responders", may_have_arrived=False)
         return response
 
     def publish(self, subject: str, payload: bytes = b"", *, reply: str = "", headers: bytes = b"") -> None:
         """Queue a message on the open connection, or raise RequestError."""
-        if self._link is None:
+        if self._connection is None:
             raise RequestError("the connection was lost", may_have_arrived=False)
         if not subject or not is_argument(subject):
             raise RequestError(f"{subject!r} is not a valid subject", is_transient=False)
         if (size := len(headers) + len(payload)) > self.info.max_payload:
             raise RequestError(f"{size} bytes exceed the max_payload of {self.info.max_payload}", is_transient=False)
-        self._link.writer.write(encode_publish(subject, payload, reply=reply, headers=headers))
+        self._connection.write(encode_publish(subject, payload, reply=reply, headers=headers))
 
     async def flush(self, *, published: str = "") -> None:
         """Return once the server has taken all that was sent. Raise RequestError if it refuses the `published` subject."""
-        link = await self.connect()
+        connection = await self.connect()
         self._flushes.append(inbox := Inbox(published, timeout_s=self._timeout_s))
-        link.writer.write(b"PING\r\n")
+        connection.write(b"PING\r\n")
         await inbox.next()
 
     @contextmanager
     def inbox(self, *, timeout_s: float, subject: str = "") -> Iterator[Inbox]:
         """Subscribe to a new subject or the given one, on the open connection. A reconnect does not renew that."""
-        if (link := self._link) is None:
+        if (connection := self._connection) is None:
             raise RequestError("the connection was lost")
-        sid, subject = str(next(self._numbers)), subject or f"{self._prefix}.{secrets.token_hex(11)}"
-        self._inboxes[sid] = inbox = Inbox(subject, timeout_s=max(timeout_s, self._timeout_s))
-        link.writer.write(f"SUB {subject} {sid}\r\n".encode())
+        sid, subject = b"%d" % next(self._sids), subject or f"{self._prefix}.{secrets.token_hex(11)}"
+        self._subscriptions[sid] = inbox = Inbox(subject, timeout_s=max(timeout_s, self._timeout_s))
+        connection.write(b"SUB %b %b\r\n" % (subject.encode(), sid))
         try:
             yield inbox
         finally:
-            del self._inboxes[sid]
-            if link is self._link:
-                link.writer.write(f"UNSUB {sid}\r\n".encode())
+            del self._subscriptions[sid]
+            if connection is self._connection:
+                connection.write(b"UNSUB %b\r\n" % sid)
 
     def set_limit(self, inbox: Inbox, messages: int) -> None:
         """Let the server end a subscription once it has delivered that many messages in all."""
-        for sid, each in self._inboxes.items():
-            if each is inbox and self._link is not None:
-                self._link.writer.write(f"UNSUB {sid} {messages}\r\n".encode())
+        for sid, each in self._subscriptions.items():
+            if each is inbox and self._connection is not None:
+                self._connection.write(b"UNSUB %b %d\r\n" % (sid, messages))
 
-    async def _read(self, link: Link) -> None:
-        cause = "the server closed the connection"
-        try:
-            while line := await link.reader.readline():
-                self._received += 1
-                operation, *arguments = split_line(line)
-                if operation in (b"MSG", b"HMSG"):
-                    await self._read_message(link, parse_message_line(operation, arguments))
-                elif operation == b"PING":
-                    link.writer.write(b"PONG\r\n")
-                elif operation == b"PONG" and self._flushes:
-                    self._flushes.popleft().put(Message("", "", b"", b""))
-                elif operation == b"INFO":
-                    self._discover(info := decode_json(line.removeprefix(b"INFO"), ServerInfo))
-                    self.info = replace(self.info, max_payload=info.max_payload)
-                elif operation == b"-ERR":
-                    cause = describe_refusal(line)
-                    self._on_error(cause, subject=find_quoted(line) or "")
-        except (OSError, EOFError, ValueError) as error:
-            cause = f"the connection was lost ({error})"
-        self.close(RequestError(cause))
+    def _on_item(self, item: Delivered | ControlLine) -> None:
+        self._received += 1
+        if isinstance(item, ControlLine):
+            self._on_control_line(item)
+        elif item.sid == _REPLIES_SID:
+            self._requester.deliver(item.message.subject, item.message)
+        elif (inbox := self._subscriptions.get(item.sid)) is not None:
+            inbox.add(item.message)
 
-    async def _read_message(self, link: Link, line: MessageLine) -> None:
-        message = line.to_message(await link.reader.readexactly(line.following_bytes))
-        key = message.subject if line.sid == _REPLIES_SID else line.sid.decode()
-        if (inbox := self._inboxes.get(key)) is not None:
-            inbox.put(message)
+    def _on_control_line(self, item: ControlLine) -> None:
+        if item.operation == b"PING" and self._connection is not None:
+            self._connection.write(b"PONG\r\n")
+        elif item.operation == b"PONG" and self._flushes:
+            self._flushes.popleft().add(Message("", "", b"", b""))
+        elif item.operation == b"INFO":
+            info = decode_json(item.line.removeprefix(b"INFO"), ServerInfo)
+            self._discover(info)
+            self.info = replace(self.info, max_payload=info.max_payload)
+        elif item.operation == b"-ERR":
+            self._refusal = describe_refusal(item.line)
+            self._on_error(self._refusal, subject=find_quoted(item.line) or "")
+
+    def _on_lost(self, cause: str) -> None:
+        self.close(RequestError(cause or self._refusal or "the server closed the connection"))
 
     def _on_error(self, text: str, *, subject: str) -> None:
         """Fail what a permission forbids, instead of letting it time out. `subject` is the one that the error names."""
@@ -290,16 +284,16 @@ class Client:
             hint = "allow that subject, or choose an inbox prefix that the user may subscribe to"
             self.close(RequestError(f"{text}; {hint}", is_transient=False))
         elif "Permissions Violation" in text and subject:
-            waiting = (*self._inboxes.values(), *self._flushes)
+            waiting = (*self._list_inboxes(), *self._flushes)
             named = [inbox for inbox in waiting if subject in (inbox.asked, inbox.subject)]
             for inbox in named if named or is_subscription else self._find_mapped():
-                inbox.put(RequestError(text, is_transient=False))
+                inbox.fail(RequestError(text, is_transient=False))
 
-    def _find_mapped(self) -> list[Inbox]:
+    def _find_mapped(self) -> list[requester.Inbox[Message]]:
         """Return what waits for a publish that was refused under the subject that a mapping gave it, if that is clear."""
         if self._flushes and self._flushes[0].subject:
             return [self._flushes[0]]
-        asking = [inbox for inbox in self._inboxes.values() if inbox.asked and not inbox.received]
+        asking = [inbox for inbox in self._list_inboxes() if inbox.asked and inbox.is_unanswered]
         return asking if len(asking) == 1 else []
 
     def _discover(self, info: ServerInfo) -> None:
@@ -334,9 +328,11 @@ def _is_ip(host: str) -> bool:
 @asynccontextmanager
 async def connect(settings: ConnectionSettings) -> AsyncIterator[Client]:
     """Connect for the duration of the block. Raise CommandError with the cause on failure."""
-    client = Client(settings)
-    try:
-        await client.connect()
-        yield client
-    finally:
-        client.close()
+    with raise_first_error():
+        async with anyio.create_task_group() as tasks:
+            client = Client(settings, start_task=tasks.start_soon)
+            try:
+                await client.connect()
+                yield client
+            finally:
+                client.close()

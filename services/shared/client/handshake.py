@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import socket
 import ssl
-import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Final, NamedTuple, TypeAlias
 
+import anyio
 import msgspec
+from anyio.abc import ByteStream, SocketStream
+from anyio.streams.buffered import BufferedByteStream
+from anyio.streams.tls import TLSStream
 
+from services.shared.client.connection import LINE_BYTES_MAX, STREAM_ERRORS, find_cause
 from services.shared.client.credentials import Login
 from services.shared.client.settings import Address
 from services.shared.telemetry.release import PRODUCT, PRODUCT_VERSION
 from services.shared.wire.untrusted_json import decode_json
 
-LINE_BYTES_MAX: Final = 1 << 20
 INFO_WAIT_S: Final = 4.0
 """A server that stays silent for this long may be waiting for a TLS handshake."""
 ADDRESS_WAIT_S: Final = 4.0
@@ -66,8 +67,7 @@ class TlsPolicy(NamedTuple):
 class Link(NamedTuple):
     """A connection whose login the server has accepted. `tls` is the policy for further ones."""
 
-    reader: asyncio.StreamReader
-    writer: asyncio.StreamWriter
+    stream: ByteStream
     info: ServerInfo
     tls: TlsPolicy
 
@@ -76,7 +76,7 @@ class Handshake:
     """One attempt to connect to one server. `dial` replaces the TCP connection to the address."""
 
     def __init__(self, address: Address, login: Login, tls: TlsPolicy, dial: Dial | None = None) -> None:
-        self._dial = dial or self._dial_address
+        self._dial = dial
         self._address = address
         self._login = login
         self._tls = tls
@@ -85,7 +85,7 @@ class Handshake:
     async def run(self, *, timeout_s: float) -> Link:
         """Connect and log in, or raise HandshakeError. Credentials are sent only once TLS is settled."""
         try:
-            async with asyncio.timeout(timeout_s):
+            with anyio.fail_after(timeout_s):
                 try:
                     return await self._connect()
                 except _NoInfoError:
@@ -99,66 +99,55 @@ class Handshake:
             raise HandshakeError(
                 f"the server's certificate is not trusted: {error.verify_message}; check the host name and the CA"
             ) from None
-        except (OSError, ValueError) as error:
-            raise HandshakeError(f"{_describe(error)} while {self._step}") from None
+        except (*STREAM_ERRORS, anyio.EndOfStream) as error:
+            raise HandshakeError(f"{_describe(find_cause(error))} while {self._step}") from None
 
     async def _connect(self) -> Link:
-        with ExitStack() as on_failure:
-            sock = on_failure.enter_context(await self._dial())
-            info = None if self._tls.comes_first else await self._read_plain_info(sock)
+        async with AsyncExitStack() as on_failure:
+            transport = await self._open_transport()
+            on_failure.push_async_callback(anyio.aclose_forcefully, transport)
+            info = None if self._tls.comes_first else await self._read_plain_info(transport)
             if info is not None and self._tls.is_required and not (info.tls_required or info.tls_available):
                 raise HandshakeError("TLS was asked for, but the server does not offer it; nothing was sent")
             tls = self._tls._replace(is_required=self._tls.is_required or info is None or info.tls_required)
             self._step = "starting TLS" + (" first, as the server sends no INFO" if info is None else "")
-            reader, writer = await asyncio.open_connection(
-                sock=sock,
-                limit=LINE_BYTES_MAX,
-                ssl=tls.load_context() if tls.is_required else None,
-                server_hostname=self._address.tls_name if tls.is_required else None,
-            )
-            on_failure.pop_all()
-            on_failure.callback(writer.transport.abort)
             if tls.is_required:
+                transport = await TLSStream.wrap(
+                    transport,
+                    hostname=self._address.tls_name,
+                    ssl_context=tls.load_context(),
+                    standard_compatible=False,
+                )
                 # In TLS 1.3 a client learns only now that the server has refused its certificate.
                 state = "accept the" if tls.has_certificate else "allow connections without a"
                 self._step = f"logging in; check that the server does {state} client certificate"
             else:
                 self._step = "logging in"
-            info = info or _parse_info(await reader.readline())
-            await self._log_in(reader, writer, info)
+            stream = BufferedByteStream(transport)
+            info = info or _parse_info(await read_line(stream))
+            await self._log_in(stream, info)
             on_failure.pop_all()
-        return Link(reader, writer, info, tls)
+        return Link(stream, info, tls)
 
-    async def _dial_address(self) -> socket.socket:
-        self._step = f"looking up {self._address.host}"
-        targets = await _look_up(self._address)
+    async def _open_transport(self) -> ByteStream:
+        if self._dial is not None:
+            return await wrap_socket(await self._dial())
+        host, port = self._address.host, self._address.port
+        self._step = f"looking up {host}"
+        *others, last = [target[0] for *_, target in await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         self._step = "connecting"
-        while True:
-            family, target = targets.pop(0)
-            try:
-                with ExitStack() as on_failure:
-                    sock = on_failure.enter_context(socket.socket(family))
-                    sock.setblocking(False)
-                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    async with asyncio.timeout(ADDRESS_WAIT_S if targets else None):
-                        await asyncio.get_running_loop().sock_connect(sock, (target, self._address.port))
-                    on_failure.pop_all()
-                return sock
-            except OSError:
-                if not targets:
-                    raise
+        for ip in others:
+            with suppress(OSError), anyio.move_on_after(ADDRESS_WAIT_S):
+                return await anyio.connect_tcp(ip, port)
+        return await anyio.connect_tcp(last, port)
 
-    async def _read_plain_info(self, sock: socket.socket) -> ServerInfo:
-        """Read from the socket itself, so that no plaintext can wait in a buffer when TLS starts."""
+    async def _read_plain_info(self, transport: ByteStream) -> ServerInfo:
+        """Read without a buffer, so that no plaintext can wait in one when TLS starts."""
         self._step, received = "waiting for INFO", b""
-        try:
-            async with asyncio.timeout(INFO_WAIT_S):
-                while b"\n" not in received and len(received) < LINE_BYTES_MAX:
-                    if not (data := await asyncio.get_running_loop().sock_recv(sock, LINE_BYTES_MAX)):
-                        break
-                    received += data
-        except (TimeoutError, ConnectionResetError):
-            pass  # what has arrived tells the cause
+        # After a timeout or the connection's end, what has arrived tells the cause.
+        with suppress(anyio.EndOfStream, anyio.BrokenResourceError), anyio.move_on_after(INFO_WAIT_S):
+            while b"\n" not in received and len(received) < LINE_BYTES_MAX:
+                received += await transport.receive(LINE_BYTES_MAX)
         if not received:
             raise _NoInfoError("the server sends no INFO")
         line, _, rest = received.partition(b"\n")
@@ -167,19 +156,38 @@ class Handshake:
             raise HandshakeError(describe_refusal(rest))
         return info
 
-    async def _log_in(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, info: ServerInfo) -> None:
+    async def _log_in(self, stream: BufferedByteStream, info: ServerInfo) -> None:
         options = {"verbose": False, "headers": True, "no_responders": True, "protocol": 1}
         names = {"name": PRODUCT, "lang": "python3", "version": PRODUCT_VERSION}
         fields = self._login.connect_fields(info.nonce)
-        writer.write(f"CONNECT {json.dumps({**options, **names, **fields})}\r\nPING\r\n".encode())
-        while not (line := await reader.readline()).startswith(b"PONG"):
+        await stream.send(f"CONNECT {json.dumps({**options, **names, **fields})}\r\nPING\r\n".encode())
+        while not (line := await read_line(stream)).startswith(b"PONG"):
             if not line:
                 raise HandshakeError(f"the server closed the connection while {self._step}")
             if line.startswith(b"PING"):
-                writer.write(b"PONG\r\n")
+                await stream.send(b"PONG\r\n")
             elif not line.startswith((b"INFO", b"+OK")):
                 hint = "check the credentials" if fields or self._tls.has_certificate else "no credentials were given"
                 raise HandshakeError(describe_refusal(line) + (f"; {hint}" if b"Auth" in line else ""))
+
+
+async def read_line(stream: BufferedByteStream) -> bytes:
+    """Return a line with its end, or what is left once the server has closed the connection."""
+    try:
+        return await stream.receive_until(b"\n", LINE_BYTES_MAX) + b"\n"
+    except anyio.IncompleteRead:
+        return stream.buffer
+    except anyio.DelimiterNotFound:
+        raise ValueError(f"a line exceeds {LINE_BYTES_MAX} bytes") from None
+
+
+async def wrap_socket(sock: socket.socket) -> ByteStream:
+    """Take over a connected socket. It is closed if that fails."""
+    try:
+        return await SocketStream.from_socket(sock)
+    except BaseException:
+        sock.close()
+        raise
 
 
 def describe_refusal(line: bytes) -> str:
@@ -196,32 +204,11 @@ def _parse_info(line: bytes) -> ServerInfo:
     return decode_json(line.removeprefix(b"INFO "), ServerInfo)
 
 
-def _describe(error: Exception) -> str:
+def _describe(error: BaseException) -> str:
     if isinstance(error, ssl.SSLError):
         return f"TLS error ({(error.reason or type(error).__name__).lower().replace('_', ' ')})"
     if isinstance(error, socket.gaierror):
         return str(error.strerror)
     if isinstance(error, OSError):
         return os.strerror(error.errno).lower() if error.errno else "the server closed the connection"
-    return str(error)
-
-
-class _Target(NamedTuple):
-    family: int
-    ip: str
-
-
-async def _look_up(address: Address) -> list[_Target]:
-    """Use a daemon thread, because asyncio waits at exit for a lookup of its own that hangs."""
-    result: Future[list[_Target]] = Future()
-    result.set_running_or_notify_cancel()
-
-    def look_up() -> None:
-        try:
-            found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-            result.set_result([_Target(family, str(target[0])) for family, _, _, _, target in found])
-        except (OSError, ValueError) as error:
-            result.set_exception(error)
-
-    threading.Thread(target=look_up, daemon=True).start()
-    return await asyncio.wrap_future(result)
+    return str(error) or "the server closed the connection"

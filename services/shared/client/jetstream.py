@@ -5,13 +5,13 @@ Configurations stay plain JSON: they are written back to the source, and a struc
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import secrets
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar
 
+import anyio
 import msgspec
 
 from services.shared.client.client import Client, RequestError
@@ -259,12 +259,11 @@ async def retry(
     request: Callable[[], Awaitable[T]], *, for_s: float = RETRY_FOR_S, on: ErrorCode = ErrorCode.UNAVAILABLE
 ) -> T:
     """Repeat a request while it fails with the error `on`."""
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + for_s
+    deadline = anyio.current_time() + for_s
     while True:
         try:
             return await request()
         except ApiError as error:
-            if error.err_code != on or clock() > deadline:
+            if error.err_code != on or anyio.current_time() > deadline:
                 raise
-        await asyncio.sleep(RETRY_PAUSE_S)
+        await anyio.sleep(RETRY_PAUSE_S)

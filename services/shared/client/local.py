@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from typing import Final, TypeVar
 
+import anyio
+from anyio.streams.buffered import BufferedByteStream
+
 from services.shared.client.errors import CommandError
-from services.shared.client.handshake import LINE_BYTES_MAX, HandshakeError, Link, ServerInfo, TlsPolicy
+from services.shared.client.handshake import HandshakeError, Link, ServerInfo, TlsPolicy, read_line, wrap_socket
 from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
 from services.shared.process.maintenance import MaintenanceKey, Request, open_request
 from services.shared.wire.untrusted_json import decode_json
@@ -34,21 +36,21 @@ def select_local_node(wanted: str) -> LocalNode:
 async def open_local_link(wanted: str, tls: TlsPolicy, *, timeout_s: float) -> Link:
     """Open a connection in the system account. Raise HandshakeError."""
     try:
-        async with asyncio.timeout(timeout_s):
+        with anyio.fail_after(timeout_s):
             sock = open_request(select_local_node(wanted).router, "link")
-            reader, writer = await asyncio.open_connection(sock=sock, limit=LINE_BYTES_MAX)
+            stream = BufferedByteStream(await wrap_socket(sock))
             try:
-                info = decode_json((await reader.readline()).removeprefix(b"INFO "), ServerInfo)
+                info = decode_json((await read_line(stream)).removeprefix(b"INFO "), ServerInfo)
             except BaseException:
-                writer.transport.abort()
+                await anyio.aclose_forcefully(stream)
                 raise
     except TimeoutError:
         raise HandshakeError(f"it did not answer within {timeout_s:.0f} s") from None
     except (CommandError, OSError) as error:
         raise HandshakeError(str(error)) from None
-    except ValueError:
+    except (ValueError, anyio.BrokenResourceError):
         raise HandshakeError("it refused the request") from None
-    return Link(reader, writer, info, tls)
+    return Link(stream, info, tls)
 
 
 def ask_supervisor(key: MaintenanceKey, request: Request, response_type: type[_Response]) -> _Response:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import re
 from datetime import timedelta
@@ -30,6 +29,7 @@ from services.tools.backup.options import (
 )
 from services.tools.backup.repository import Repository, initialize
 from services.tools.command import run_command
+from services.tools.tasks import run_async
 
 _UNIT_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 
@@ -43,7 +43,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if options.all_accounts and options.account:
         parser.error("--all-accounts cannot be combined with --account")
-    return run_command(parser.prog, lambda: asyncio.run(_back_up(options)), as_json=options.json, handles_sigterm=True)
+    return run_command(parser.prog, lambda: run_async(_back_up, options), as_json=options.json, handles_sigterm=True)
 
 
 def _find_action(parser: argparse.ArgumentParser, arguments: list[str]) -> int | None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypedDict
 
+import trio
 from msgspec.structs import replace
 
 from services.shared.backup.plans import is_replacement_name, name_replacement
@@ -26,6 +26,7 @@ from services.tools.backup.planning import find_origins, order_streams
 from services.tools.backup.repository import Repository
 from services.tools.backup.stream_copy import StreamCopy
 from services.tools.command import progress
+from services.tools.tasks import open_tasks
 
 STREAMS_AT_ONCE: Final = 4
 RESTARTS_MAX: Final = 3
@@ -69,7 +70,7 @@ class Backup:
         """The server still has their streams, but serves them no more."""
         self._expected_bytes = self._copied_bytes = self._checkpoint_bytes = self._bytes_at_checkpoint = 0
         self._checkpointed_s = time.monotonic()
-        self._checkpointing = asyncio.Lock()
+        self._checkpointing = trio.Lock()
 
     def _read_previous(self, numbers: list[int]) -> Run | None:
         for number in reversed(numbers):
@@ -186,12 +187,9 @@ class Backup:
                 if key in self._copies:
                     await self._take_step(self._copies[key], step)
 
-        try:
-            async with asyncio.TaskGroup() as workers:
-                for _ in range(STREAMS_AT_ONCE):
-                    workers.create_task(work())
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        async with open_tasks() as workers:
+            for _ in range(STREAMS_AT_ONCE):
+                workers.start_soon(work)
 
     async def _take_step(self, copy: StreamCopy, step: Callable[[StreamCopy], Awaitable[None]]) -> None:
         """The failure boundary of a stream. One that has been deleted leaves the run, or starts again if it is back."""
@@ -233,7 +231,7 @@ class Backup:
                 self._lock.check()
                 self._bytes_at_checkpoint, self._checkpointed_s = self._copied_bytes, time.monotonic()
                 checkpoint = replace(self._run, streams=self._describe())
-                self._checkpoint_bytes = await asyncio.to_thread(self._repository.write_checkpoint, checkpoint)
+                self._checkpoint_bytes = await trio.to_thread.run_sync(self._repository.write_checkpoint, checkpoint)
 
     def _commit(self, jwts: dict[str, str]) -> BackupResult:
         streams, failures = self._describe(), list(self._failures.values())

@@ -7,7 +7,6 @@ See `docs/design/operations.md#staged-streams`.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypedDict
@@ -36,6 +35,7 @@ from services.tools.backup.stream_restore import (
 )
 from services.tools.command import progress
 from services.tools.staging import check_release, create_staged
+from services.tools.tasks import compute
 
 UNAVAILABLE_MAX: Final = 3
 """If so many streams in a row get no answer, the fault is not theirs, and the restore stops."""
@@ -117,7 +117,7 @@ class Restore:
             await self._for_each(self._tasks.values(), self._stage)
             await self._fill_all()
             await self._for_each(self._tasks.values(), self._activate, with_activated=True)
-        except (CommandError, asyncio.CancelledError):
+        except (CommandError, KeyboardInterrupt):
             for key in sorted(self._deleted):
                 progress(f"  warning: {key} is deleted, and stays missing until this restore is resumed")
             raise
@@ -251,7 +251,7 @@ class Restore:
             async def on_loaded(chunk: Chunk, entries: bytes) -> None:
                 bar.add(chunk)
                 if self._settings.with_digests:
-                    await asyncio.to_thread(digest.update, entries)
+                    await compute(digest.update, entries)
 
             with bar:
                 js, wanted = self._api(task), task.wanted

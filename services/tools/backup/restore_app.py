@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 from datetime import datetime
 from typing import NamedTuple
@@ -29,6 +28,7 @@ from services.tools.backup.restore import Restore, RestoreResult
 from services.tools.backup.selection import RestoreSettings
 from services.tools.backup.upkeep import select_runs
 from services.tools.command import progress, run_command
+from services.tools.tasks import run_async
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -72,7 +72,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if options.delete_first and options.existing != "replace":
         parser.error("--delete-first needs --replace")
-    return run_command(parser.prog, lambda: asyncio.run(_restore(options)), as_json=options.json, handles_sigterm=True)
+    return run_command(parser.prog, lambda: run_async(_restore, options), as_json=options.json, handles_sigterm=True)
 
 
 def _parse_stream_name(text: str) -> str:

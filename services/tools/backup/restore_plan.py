@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
@@ -10,6 +9,7 @@ from itertools import groupby
 from typing import Final
 
 import msgspec
+import trio
 
 from services.shared.backup.plans import NodeShare, Plan, PlannedStream, PlanRequest, StreamPlan, name_replacement
 from services.shared.client.errors import CommandError
@@ -26,6 +26,7 @@ from services.tools.backup.repository import Repository
 from services.tools.backup.selection import RestoreSettings, Selection, WantedStream, parse_marker_run
 from services.tools.backup.survey import REQUESTS_AT_ONCE, Existing, find_forbidden, may_have_permissions, survey
 from services.tools.staging import check_consumers, plan_streams
+from services.tools.tasks import open_tasks
 
 NAMES_SHOWN_MAX: Final = 10
 _PLACEMENT_ERRORS: Final = (ErrorCode.REPLICAS_NEED_CLUSTER, ErrorCode.NO_SUITABLE_PEERS)
@@ -90,7 +91,7 @@ class Planner:
 
     async def survey(self, *, resolver_jwts: Mapping[str, str] | None) -> None:
         """Look at the accounts that are not surveyed yet. Give `resolver_jwts` while the run's JWTs are yet to be stored."""
-        limit = asyncio.Semaphore(REQUESTS_AT_ONCE)
+        limit = trio.Semaphore(REQUESTS_AT_ONCE)
 
         async def look_at(account: str, tasks: Sequence[Task]) -> None:
             try:
@@ -109,13 +110,10 @@ class Planner:
             for task in tasks:
                 task.existing = found[task.key.stream]
 
-        await asyncio.gather(
-            *(
-                look_at(account, tasks)
-                for account, tasks in self._by_account.items()
-                if account not in self.stream_names and any(task.is_due for task in tasks)
-            )
-        )
+        async with open_tasks() as nursery:
+            for account, tasks in self._by_account.items():
+                if account not in self.stream_names and any(task.is_due for task in tasks):
+                    nursery.start_soon(look_at, account, tasks)
 
     def _check_awaited(self, account: str, *, current_jwt: str | None) -> str:
         """Return why an account without JetStream cannot be restored after its JWT either, or an empty string."""

@@ -19,7 +19,7 @@ from services.shared.client.errors import CommandError
 from services.shared.wire.text_files import decode_trimmed_lines
 from services.tools.backup.aws_settings import AwsSettings, InstanceRole, Keys, Process, WebIdentity, find_settings
 from services.tools.backup.storage import Listed, OutageError
-from services.tools.command import TERMINATING, progress
+from services.tools.command import STOPPING, progress
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Config, S3Credential
@@ -180,7 +180,7 @@ class S3Storage:
             if pause_s == PAUSE_S_MIN and not self._has_given_up:
                 progress(f"  warning: {cause}; trying again for up to {RETRY_FOR_S:.0f} s")
             left_s = max(deadline_s - time.monotonic(), 0)
-            if self._has_given_up or left_s <= 0 or TERMINATING.wait(min(random.uniform(pause_s / 2, pause_s), left_s)):
+            if self._has_given_up or left_s <= 0 or STOPPING.wait(min(random.uniform(pause_s / 2, pause_s), left_s)):
                 self._has_given_up = True  # what remains is the clean-up, which must not take as long again
                 raise OutageError(cause)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)

@@ -5,12 +5,13 @@ A message never changes, so a run reads only the sequences after the previous ru
 
 from __future__ import annotations
 
-import asyncio
 import time
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
+import trio
 from msgspec.structs import replace
 
 from services.shared.backup.requests import SEQUENCE_MAX
@@ -23,6 +24,7 @@ from services.tools.backup.manifest import RECORD_EXTRA_BYTES, Chunk, StreamBack
 from services.tools.backup.planning import find_rewrites
 from services.tools.backup.repository import Repository
 from services.tools.command import progress
+from services.tools.tasks import compute
 
 CATCH_UP_ROUNDS: Final = 5
 LAST_READ_BYTES_MAX: Final = 256 << 20
@@ -159,7 +161,7 @@ class StreamCopy:
                 seq, newest = summarize_entries(entries).last_seq, SequenceSet()
                 newest.add_range(seq, seq)
                 chunk = self._chunks[bisect_left(self._chunks, seq, key=lambda each: each.last)]
-                copied = await asyncio.to_thread(self._repository.read_chunk, chunk)
+                copied = await compute(self._repository.read_chunk, chunk)
                 return newest.select(copied) == newest.select(entries)
             last, span = first - 1, 8 * span  # it was deleted a moment ago
         return True
@@ -187,4 +189,4 @@ class StreamCopy:
         await self._on_stored(chunk)
 
     async def _write(self, entries: bytes, *, first: int) -> Chunk:
-        return await asyncio.to_thread(self._repository.write_chunk, entries, first=first)
+        return await trio.to_thread.run_sync(partial(self._repository.write_chunk, entries, first=first))

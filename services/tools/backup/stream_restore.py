@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import deque
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, TypedDict
+
+import trio
 
 from services.shared.backup.archive import END, encode_entry
 from services.shared.backup.reader import split_batches
@@ -24,6 +27,7 @@ from services.tools.backup.selection import WantedStream
 from services.tools.command import progress
 from services.tools.migrate.verify import removes_messages
 from services.tools.staging import define_consumers, load, load_messages, set_positions
+from services.tools.tasks import Job, compute, open_tasks
 
 _BATCH_OVERHEAD_BYTES: Final = 64
 
@@ -46,25 +50,25 @@ class MismatchError(CommandError):
     """The server has something else than the backup."""
 
 
-async def _read_chunks(repository: Repository, saved: StreamBackup) -> AsyncIterator[tuple[Chunk, bytes]]:
-    """Yield each chunk with those of its messages that the stream held. The next one is read meanwhile."""
-    held, loop = saved.decode_sequences(), asyncio.get_running_loop()
+async def _read_chunks(
+    repository: Repository, saved: StreamBackup, on_read: Callable[[Chunk, bytes], Awaitable[None]]
+) -> None:
+    """Pass on each chunk with those of its messages that the stream held. The next one is read meanwhile."""
+    held = saved.decode_sequences()
 
     def read(chunk: Chunk) -> bytes:
         entries = repository.read_chunk(chunk)
         return entries if held.count(chunk.first, chunk.last) == chunk.messages else held.select(entries)
 
-    reads = (loop.run_in_executor(None, read, chunk) for chunk in saved.chunks)
-    ahead = next(reads, None)
-    try:
+    jobs = deque(Job(partial(compute, read, chunk)) for chunk in saved.chunks)
+    async with open_tasks() as tasks:
+        if jobs:
+            await tasks.start(jobs[0].run)
         for chunk in saved.chunks:
-            assert ahead is not None
-            entries = await ahead
-            ahead = next(reads, None)
-            yield chunk, entries
-    finally:
-        if ahead is not None:
-            ahead.cancel()
+            entries = await jobs.popleft().result()
+            if jobs:
+                await tasks.start(jobs[0].run)
+            await on_read(chunk, entries)
 
 
 async def check_readable(
@@ -72,12 +76,16 @@ async def check_readable(
 ) -> None:
     """Read a stream's chunks as a restore would. Raise CommandError if that would fail."""
     count = 0
-    async for chunk, entries in _read_chunks(repository, saved):
+
+    async def check(chunk: Chunk, entries: bytes) -> None:
+        nonlocal count
         for batch in split_batches([entries, END]):
             count += batch.summary.messages
             if len(batch.entries) + _BATCH_OVERHEAD_BYTES > max_payload + HEADROOM_BYTES:
                 raise CommandError(f"a message of about {len(batch.entries)} bytes is too large; raise max_payload")
         on_read(chunk)
+
+    await _read_chunks(repository, saved, check)
     if count != saved.messages:
         raise DamageError(f"its chunks have {count} of its {saved.messages} messages")
 
@@ -96,22 +104,22 @@ async def fill(
     may_expire = _may_expire(wanted, store_format=store_format)
 
     async def verify(chunk: Chunk, entries: bytes) -> None:
-        is_equal = await reader.checksum(chunk.first, chunk.last) == await asyncio.to_thread(zlib.crc32, entries)
+        is_equal = await reader.checksum(chunk.first, chunk.last) == await compute(zlib.crc32, entries)
         if not is_equal and not (may_expire and await _has_only_saved(reader, chunk, entries)):
             raise MismatchError(f"it differs from the backup between sequences {chunk.first} and {chunk.last}")
         await on_loaded(chunk, entries)
+        verifying.release()
 
     resumed_seq = (await load(js, staged, ImportBatch())).last_seq
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            verifying = None
-            async for chunk, entries in _read_chunks(repository, saved):
-                await load_messages(js, staged, split_batches([entries, END], after=resumed_seq))
-                if verifying is not None:
-                    await asyncio.wait([verifying])
-                verifying = tasks.create_task(verify(chunk, entries))
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
+    verifying = trio.Semaphore(1)
+    async with open_tasks() as tasks:
+
+        async def load_chunk(chunk: Chunk, entries: bytes) -> None:
+            await load_messages(js, staged, split_batches([entries, END], after=resumed_seq))
+            await verifying.acquire()
+            tasks.start_soon(verify, chunk, entries)
+
+        await _read_chunks(repository, saved, load_chunk)
     # An entry without a subject only advances the sequence past deleted messages.
     last_seq = max(saved.last_seq, saved.reserved_seq)
     time_ns = max(parse_rfc3339_ns(saved.last_time), 0) if saved.last_time else 0

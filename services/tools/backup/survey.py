@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
+import trio
 
 from services.shared.backup.plans import name_replacement
 from services.shared.client.client import Client
@@ -16,6 +16,7 @@ from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.backup.selection import MARKER_START
+from services.tools.tasks import map_at_once
 
 _INVALID_BODY: Final = b"?"
 """Every endpoint that a restore uses refuses it."""
@@ -73,7 +74,7 @@ class Existing(NamedTuple):
 
 async def survey(js: JetStream, wanted: Sequence[str], *, names: set[str]) -> dict[str, Existing]:
     """Examine the `wanted` streams and their replacements. `names` lists the account's streams."""
-    limit = asyncio.Semaphore(REQUESTS_AT_ONCE)
+    limit = trio.Semaphore(REQUESTS_AT_ONCE)
 
     async def find(name: str) -> Found | None:
         if name not in names:
@@ -91,4 +92,4 @@ async def survey(js: JetStream, wanted: Sequence[str], *, names: set[str]) -> di
             return Existing(None, [own, replacement] if replacement else [own])
         return Existing(own, [replacement] if replacement else [])
 
-    return dict(zip(wanted, await asyncio.gather(*map(examine, wanted)), strict=True))
+    return dict(zip(wanted, await map_at_once(examine, wanted), strict=True))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import sys
 from collections.abc import Mapping
@@ -22,6 +21,7 @@ from services.tools.command import run_command
 from services.tools.edge import hub
 from services.tools.edge.join import set_up_site
 from services.tools.edge.site_files import SITE_FILE
+from services.tools.tasks import run_async
 
 HUB_VARIABLE: Final = "NATSFLEET_HUB"
 LIFETIME_MAX_DAYS: Final = 365
@@ -33,7 +33,7 @@ def main(arguments: list[str]) -> int:
     options = build_parser().parse_args(arguments[:split])
     program = f"natsfleet edge {options.action}"
     if options.action != "join":
-        return run_command(program, lambda: asyncio.run(_manage(options)), as_json=options.json)
+        return run_command(program, lambda: run_async(_manage, options), as_json=options.json)
     directory = options.dir.absolute()
     config = str(directory / SITE_FILE)
     code = run_command(

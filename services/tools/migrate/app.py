@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -27,6 +26,7 @@ from services.tools.migrate.migration import Migration
 from services.tools.migrate.selection import Settings
 from services.tools.migrate.way_back import WayBack
 from services.tools.staging import check_release
+from services.tools.tasks import run_async
 
 
 class _Logins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"source": "from", "target": "to"}):
@@ -92,7 +92,7 @@ def main(arguments: list[str]) -> int:
     for side in () if options.accounts else ("from", "to"):
         if not (flags := read_flags(options, side)).url and not flags.context:
             parser.error(f"--{side} or --{side}-context is required")
-    return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
+    return run_command(parser.prog, lambda: run_async(_run, options), as_json=options.json)
 
 
 def _parse_name(text: str) -> str:

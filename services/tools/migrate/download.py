@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import secrets
 import tempfile
@@ -23,6 +22,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import READER_PREFIX, ApiError, ConsumerInfo, JetStream, StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.tools.tasks import compute, map_at_once
 
 CHUNK_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 128 << 10
@@ -121,7 +121,7 @@ async def download_messages(
 async def _download(js: JetStream, stream: StreamInfo, file: IO[bytes], *, way: Way, after: int) -> Iterator[Batch]:
     if way is Way.SNAPSHOT:
         state = (await save_snapshot(js, stream, file)).state
-        backup = await asyncio.to_thread(open_backup, file, StreamBounds(state.first_seq, state.last_seq))
+        backup = await compute(open_backup, file, StreamBounds(state.first_seq, state.last_seq))
         return split_batches(backup.data, after=after)
     after = max(after, stream.state.first_seq - 1)
     if stream.state.messages and after < stream.state.last_seq:
@@ -179,7 +179,7 @@ async def _get_each(js: JetStream, stream: StreamInfo, file: IO[bytes], bar: Pro
     window = min(max(GET_WINDOW_BYTES // js.client.info.max_payload, 1), CONCURRENT_GETS)
     start, last = after, stream.state.last_seq
     while after < last:
-        responses = await asyncio.gather(*map(get, range(after + 1, min(after + window, last) + 1)))
+        responses = await map_at_once(get, range(after + 1, min(after + window, last) + 1))
         by_seq = {response.message.seq: response.message for response in responses if response}
         file.write(b"".join(by_seq[seq].encode() for seq in sorted(by_seq) if seq <= last))
         after = max(by_seq, default=last)

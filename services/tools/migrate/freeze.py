@@ -5,11 +5,11 @@ Before a stream is changed it gets a marker in its metadata, so that the change 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from typing import Final
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
 from services.shared.client.errors import CommandError
@@ -90,10 +90,9 @@ async def pause_consumers(source: JetStream, streams: Mapping[str, StreamRecord]
 
 async def wait_for_acks(source: JetStream, streams: Mapping[str, StreamRecord], *, deadline_s: float) -> None:
     """Wait until no delivery is unacknowledged, or the event loop's clock reaches the deadline."""
-    clock = asyncio.get_running_loop().time
     for name in streams:
-        while clock() < deadline_s and any(info.num_ack_pending for info in await source.consumers(name)):
-            await asyncio.sleep(POLL_S)
+        while trio.current_time() < deadline_s and any(info.num_ack_pending for info in await source.consumers(name)):
+            await trio.sleep(POLL_S)
 
 
 async def stop_publishes(source: JetStream, streams: Mapping[str, StreamRecord]) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import time
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol, TypedDict
+
+import trio
 
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
@@ -59,7 +60,7 @@ async def cut_over(moves: Sequence[Move], *, ack_wait_s: float) -> None:
             progress(f"Cut-over: pausing consumers on the {side}")
             for move in unfinished:
                 await move.pause()
-            deadline_s = asyncio.get_running_loop().time() + ack_wait_s
+            deadline_s = trio.current_time() + ack_wait_s
             for move in unfinished:
                 await freeze.wait_for_acks(move.source, move.pending, deadline_s=deadline_s)
             progress(f"Cut-over: stopping publishes on the {side}")

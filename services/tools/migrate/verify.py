@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -16,6 +15,7 @@ from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
+from services.tools.tasks import compute
 
 _PREFERRED_WAYS: Final = (Way.CONSUMER, Way.SNAPSHOT, Way.GETS)
 """A copy uses a consumer only across a leafnode connection, or where nothing else can read the stream."""
@@ -99,7 +99,7 @@ async def _compare_by(
     ):
         rewritten = (batch._replace(entries=drop_origin_identities(batch.entries)) for batch in old.batches)
         expected = rewritten if is_rewritten else old.batches
-        return _Pass(old.way, await asyncio.to_thread(compare, expected, new.batches, last_seq=last_seq))
+        return _Pass(old.way, await compute(partial(compare, expected, new.batches, last_seq=last_seq)))
 
 
 def _find_problem(result: Comparison, old: StreamInfo, new: StreamInfo, at_cutover: StreamState) -> str:

@@ -5,7 +5,6 @@ Each frozen original is replaced by a restore of its frozen copy. The markers on
 
 from __future__ import annotations
 
-import asyncio
 import tempfile
 from collections.abc import Mapping
 from typing import IO, Final
@@ -25,6 +24,7 @@ from services.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_s
 from services.tools.migrate.journal import StreamRecord
 from services.tools.migrate.selection import Settings, select_streams
 from services.tools.migrate.verify import Verdict, verify
+from services.tools.tasks import compute
 
 RESTORE_END_S: Final = 3600.0
 """The server answers the last chunk of a restore only when it has stored the whole stream."""
@@ -118,7 +118,7 @@ class WayBack:
             if stream.config.get("sources"):
                 # nats-server identifies an origin by its creation time, which a restore renews. With the old identity
                 # it would take the origin for a new one, and store its messages a second time.
-                await asyncio.to_thread(rewrite_messages, saved, file := rewritten, drop_origin_identities)
+                await compute(rewrite_messages, saved, file := rewritten, drop_origin_identities)
             # The restored stream is frozen too, and a later attempt may replace it like the original.
             target = str(self.source.client.servers)
             marker = freeze.build_cutover_marker(record, target=target, copy=stream, is_verified=True)

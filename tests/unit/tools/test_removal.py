@@ -1,6 +1,5 @@
 """What `natsfleet admin remove` says when a removal stays blocked."""
 
-import asyncio
 import itertools
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -13,7 +12,7 @@ from services.tools import removal
 
 
 @pytest.mark.parametrize("step_s", [25, 35])
-def test_timeout_names_the_obstacle_even_after_a_referral_to_the_leader(monkeypatch, step_s):
+async def test_timeout_names_the_obstacle_even_after_a_referral_to_the_leader(monkeypatch, step_s):
     async def answer(client, request, *, leader_id):
         return RemovalStatus(text="n4 is down", is_blocked=True) if leader_id else RemovalStatus(leader_id="N2")
 
@@ -22,4 +21,4 @@ def test_timeout_names_the_obstacle_even_after_a_referral_to_the_leader(monkeypa
     monkeypatch.setattr(removal, "STEP_INTERVAL_S", 0)
     monkeypatch.setattr(removal, "time", SimpleNamespace(monotonic=itertools.count(step=step_s).__next__))
     with pytest.raises(CommandError, match="no progress for 60 s: n4 is down"):
-        asyncio.run(removal.remove_nodes(None, Removal(nodes=("n3",))))
+        await removal.remove_nodes(None, Removal(nodes=("n3",)))

@@ -6,7 +6,7 @@ import asyncio
 import secrets
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final
@@ -39,6 +39,8 @@ SESSIONS_MAX: Final = 1024
 """The users of the system account are admitted beyond it."""
 IDLE_S: Final = 30 * 60
 LOGINS_AT_ONCE: Final = 16
+_TASKS: Final = set[asyncio.Task[None]]()
+"""asyncio itself keeps only weak references to tasks."""
 
 
 def build_client(options: Options, dialer: LinkDialer, visitor: Visitor, login: Login, inbox_prefix: str) -> Client:
@@ -53,7 +55,14 @@ def build_client(options: Options, dialer: LinkDialer, visitor: Visitor, login: 
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     comes_first = tls is not None and tls.handshake_first_delay_ns == 0
     policy = TlsPolicy(lambda: context, is_required, comes_first, has_certificate=False)
-    return Client(settings, Access(login, policy, partial(_dial, dialer, visitor)))
+    return Client(settings, Access(login, policy, partial(_dial, dialer, visitor)), start_task=_start_task)
+
+
+def _start_task(run: Callable[[], Coroutine[None, None, None]]) -> None:
+    """Serve a connection beyond the HTTP request that has opened it."""
+    task = asyncio.create_task(run())
+    _TASKS.add(task)
+    task.add_done_callback(_TASKS.discard)
 
 
 async def asks_for_credentials(dialer: LinkDialer, visitor: Visitor) -> bool:
@@ -198,7 +207,8 @@ class Sessions:
 
     async def _identify(self, client: Client) -> Connection:
         """Connect, and look up the connection. The user may lack the permission to ask for it."""
-        info = (await client.connect()).info
+        await client.connect()
+        info = client.info
         await client.flush()  # The server may refuse the subscription for replies.
         options = {"cid": info.client_id, "auth": True, "only_clients": True}
         page = await fetch(self._servers, ServerRef(info.server_id, ""), "CONNZ", options, Connz)
