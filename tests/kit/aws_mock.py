@@ -1,4 +1,4 @@
-"""As much of S3, of STS and of the EC2 metadata service as a backup uses, in memory and on loopback."""
+"""As much of S3, of STS, of SSO and of the metadata services as a backup uses, in memory and on loopback."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from urllib.parse import parse_qs, urlsplit
 from tests.kit.certificates import CertificateAuthority
 
 WEB_TOKEN = "never-printed-web-token"
+SSO_TOKEN = "never-printed-sso-token"
 _EXPIRY = "2100-01-01T00:00:00Z"
 
 
@@ -38,6 +39,8 @@ class AwsMock:
         self.access_keys: set[str] = set()
         self.regions: set[str] = set()
         self.metadata_requests = 0
+        self.role_signers: list[str] = []
+        """The access key of each request to assume a role."""
         self.strays: list[str] = []
         """The requests for other hosts. The mock is their proxy, and passes none on."""
         self.environment: dict[str, str] = {}
@@ -66,13 +69,20 @@ class _Handler(BaseHTTPRequestHandler):
     def _serve(self) -> None:
         url, body = urlsplit(self.path), self.rfile.read(int(self.headers.get("Content-Length", 0)))
         query = {name: values[0] for name, values in parse_qs(url.query).items()}
+        if self.command == "POST":
+            query |= {name: values[0] for name, values in parse_qs(body.decode()).items()}
         if not self.path.startswith("/"):
             self.mock.strays.append(self.path)
             self._refuse(Refusal(403, "NotTheMock"))
         elif url.path.startswith("/latest/"):
             self._serve_metadata(url.path)
         elif query.get("Action") == "AssumeRoleWithWebIdentity":
-            self._serve_sts(query["WebIdentityToken"])
+            self._serve_web_identity(query["WebIdentityToken"])
+        elif query.get("Action") == "AssumeRole":
+            self.mock.role_signers += re.findall(r"Credential=(\w+)/", self.headers["Authorization"])
+            self._hand_out("AssumeRole", "ASSUMED")
+        elif url.path == "/federation/credentials":
+            self._serve_sso()
         else:
             self._serve_s3(url.path.removeprefix("/bucket").lstrip("/"), query, body)
 
@@ -83,14 +93,29 @@ class _Handler(BaseHTTPRequestHandler):
         keys = {"AccessKeyId": "INSTANCE", "SecretAccessKey": "secret", "Token": "token", "Expiration": _EXPIRY}
         self._answer(200, json.dumps(keys) if path.endswith("/role") else "role")
 
-    def _serve_sts(self, token: str) -> None:
-        if token != WEB_TOKEN:
-            return self._refuse(Refusal(400, "InvalidIdentityToken"))
-        fields = {"AccessKeyId": "WEB", "SecretAccessKey": "secret", "SessionToken": "token", "Expiration": _EXPIRY}
+    def _serve_web_identity(self, token: str) -> None:
+        if token == WEB_TOKEN:
+            self._hand_out("AssumeRoleWithWebIdentity", "WEB")
+        else:
+            self._answer(400, "<ErrorResponse><Error><Code>InvalidIdentityToken</Code></Error></ErrorResponse>")
+
+    def _hand_out(self, action: str, access_key: str) -> None:
+        fields = {
+            "AccessKeyId": access_key,
+            "SecretAccessKey": "secret",
+            "SessionToken": "token",
+            "Expiration": _EXPIRY,
+        }
         text = "".join(f"<{name}>{value}</{name}>" for name, value in fields.items())
-        for name in ("Credentials", "AssumeRoleWithWebIdentityResult", "AssumeRoleWithWebIdentityResponse"):
+        for name in ("Credentials", f"{action}Result", f"{action}Response"):
             text = f"<{name}>{text}</{name}>"
-        return self._answer(200, text)
+        self._answer(200, text)
+
+    def _serve_sso(self) -> None:
+        if self.headers["x-amz-sso_bearer_token"] != SSO_TOKEN:
+            return self._answer(401, "{}")
+        keys = {"accessKeyId": "SSO", "secretAccessKey": "secret", "sessionToken": "token", "expiration": 4 * 10**12}
+        return self._answer(200, json.dumps({"roleCredentials": keys}))
 
     def _serve_s3(self, key: str, query: dict[str, str], body: bytes) -> None:
         mock, checksum = self.mock, base64.b64encode(hashlib.sha256(body).digest()).decode()
@@ -121,7 +146,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def aws_mock(folder: Path) -> Iterator[AwsMock]:
-    """Serve the bucket `bucket` until the block exits. The S3 library reaches STS only over TLS."""
+    """Serve the bucket `bucket` until the block exits. The commands reach STS and SSO only over TLS."""
     mock, authority = AwsMock(), CertificateAuthority(folder)
     plain, secure = (ThreadingHTTPServer(("127.0.0.1", 0), type("Handler", (_Handler,), {"mock": mock})) for _ in "12")
     certificate = authority.issue("sts", subject=[("CN", "sts")], ip=["127.0.0.1"])
@@ -135,6 +160,7 @@ def aws_mock(folder: Path) -> Iterator[AwsMock]:
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{plain.server_port}",
         "AWS_EC2_METADATA_SERVICE_ENDPOINT": f"http://127.0.0.1:{plain.server_port}",
         "AWS_ENDPOINT_URL_STS": f"https://127.0.0.1:{secure.server_port}",
+        "AWS_ENDPOINT_URL_SSO": f"https://127.0.0.1:{secure.server_port}",
         "AWS_CA_BUNDLE": str(authority.ca_file),
     }
     for server in (plain, secure):

@@ -1,205 +1,179 @@
-"""Finds the credentials, the region and the endpoint for S3, in the order of Amazon's own tools.
+"""Finds the credentials, the region and the endpoint for S3 with botocore, the library of Amazon's own tools.
 
-Each setting comes from its variable or else from the profile, wherever the credentials come from.
 Unlike those tools, it takes an empty variable for unset, and asks a metadata service only if the command line says so.
 """
 
 from __future__ import annotations
 
+import os
 import re
-import shlex
-import subprocess
-from collections.abc import Mapping
-from datetime import UTC, datetime
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple, NoReturn
 
-import msgspec
+from botocore import exceptions
+from botocore.awsrequest import AWSPreparedRequest
+from botocore.config import Config
+from botocore.configprovider import ConfiguredEndpointProvider
+from botocore.credentials import Credentials, create_credential_resolver
+from botocore.session import Session
 
 from services.shared.client.errors import CommandError
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.backup.aws_profile import Profile, read_profile
+from services.tools.backup.manifest import printable
+from services.tools.command import progress
 
-PROCESS_TIMEOUT_S: Final = 60
+DEFAULT_REGION: Final = "us-east-1"
+CONNECT_TIMEOUT_S: Final = 5
 _URL: Final = re.compile(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", re.ASCII)
+_METADATA_PROVIDERS: Final = ("container-role", "iam-role")
+_OBSOLETE_PROVIDERS: Final = ("ec2-credentials-file", "boto-config")
+_TRANSIENT_CODES: Final = ("IDPCommunicationError", "Throttling")
 
 
-class Keys(msgspec.Struct, frozen=True, rename="pascal"):
-    """Access keys, in the form in which a `credential_process` prints them."""
-
-    access_key_id: str
-    secret_access_key: str
-    session_token: str | None = None
-    expiration: datetime | None = None
-
-    @property
-    def expiration_utc(self) -> datetime | None:
-        """A time without an offset is taken for UTC."""
-        if self.expiration is None:
-            return None
-        return self.expiration.replace(tzinfo=self.expiration.tzinfo or UTC).astimezone(UTC)
+class Keys(NamedTuple):
+    access_key: str
+    secret_key: str
+    token: str | None
 
 
-class WebIdentity(NamedTuple):
-    token_file: str
-    role_arn: str
-    session_name: str
-    sts_endpoint: str
+class CredentialsError(CommandError):
+    """There are no keys. If it `is_transient`, the service that hands them out has failed for a passing reason."""
+
+    def __init__(self, text: str, *, is_transient: bool) -> None:
+        super().__init__(text)
+        self.is_transient = is_transient
 
 
-class Process(NamedTuple):
-    """A command that prints keys."""
+class AwsSettings:
+    """Reads this process's variables and the profile. Empty texts stand for the defaults. Raises CommandError."""
 
-    command: str
-
-    def run(self) -> Keys:
-        """Its output is never repeated, because it has secrets. Its error output goes to ours."""
-        try:
-            words = shlex.split(self.command)
-            done = subprocess.run(words, stdout=subprocess.PIPE, timeout=PROCESS_TIMEOUT_S, check=True)
-            return _check_keys(decode_json(done.stdout, Keys))
-        except subprocess.CalledProcessError as error:
-            cause = f"has exited with {error.returncode}"
-        except subprocess.TimeoutExpired:
-            cause = f"has not finished within {PROCESS_TIMEOUT_S} s"
-        except InvalidJsonError:
-            cause = "has printed no JSON with AccessKeyId and SecretAccessKey"
-        except (OSError, ValueError) as error:
-            cause = f"cannot be started: {error}"
-        raise CommandError(f"the profile's credential_process {cause}")
-
-
-class InstanceRole(NamedTuple):
-    """The role of the EC2 instance or of the container. An empty endpoint stands for Amazon's, and None for none."""
-
-    metadata_endpoint: str | None
-
-
-Credentials: TypeAlias = Keys | WebIdentity | Process | InstanceRole
-
-
-class AwsSettings(NamedTuple):
-    """Empty texts stand for the defaults."""
-
-    credentials: Credentials
-    region: str
-    endpoint: str
-    ca_bundle: str
-    sends_checksums: bool
-
-
-class _Setting(NamedTuple):
-    """A value, which is empty if it is not set, and its place for an error message."""
-
-    text: str
-    place: str
-
-
-class _Sources(NamedTuple):
-    """The `AWS_` variables that are not empty, and the profile."""
-
-    variables: Mapping[str, str]
-    profile: Profile
-
-    def get_variable(self, name: str) -> _Setting:
-        return _Setting(self.variables.get(name, ""), name)
-
-    def find(self, key: str) -> _Setting:
-        """Return a setting whose variable is `AWS_` and its key in capitals."""
-        in_profile = _Setting(self.profile.settings.get(key, ""), f"{key} in the AWS profile {self.profile.name}")
-        return _choose(self.get_variable(f"AWS_{key.upper()}"), in_profile)
-
-    def find_endpoint(self, service: str) -> str:
-        """Both variables come before the profile. In each place, the service's own endpoint comes first."""
-        if self.find("ignore_configured_endpoint_urls").text.lower() == "true":
-            return ""
-        place = f"the endpoint_url of {service} in the services of the AWS profile {self.profile.name}"
-        return _check_url(
-            _choose(
-                self.get_variable(f"AWS_ENDPOINT_URL_{service.upper()}"),
-                self.get_variable("AWS_ENDPOINT_URL"),
-                _Setting(self.profile.find_service_endpoint(service), place),
-                self.find("endpoint_url"),
+    def __init__(self, *, allows_instance_role: bool) -> None:
+        _tidy_variables()
+        with _explain_errors():
+            session = Session()
+            _check_files(session)
+            profile = session.get_scoped_config()
+            self.region: Final[str] = (
+                os.environ.get("AWS_REGION") or session.get_config_variable("region") or DEFAULT_REGION
             )
-        )
+            self.endpoint: Final = _find_endpoint(session)
+            self.ca_bundle: Final[str] = session.get_config_variable("ca_bundle") or ""
+            checksums = session.get_config_variable("request_checksum_calculation")
+            self.sends_checksums: Final[bool] = checksums.lower() != "when_required"
+            if "role_session_name" not in profile:
+                os.environ.setdefault("AWS_ROLE_SESSION_NAME", "natsfleet")
+            self._credentials = _find_credentials(session, self.region, allows_instance_role=allows_instance_role)
+
+    def fetch_keys(self) -> Keys:
+        """Return the current keys, which are renewed before they expire. Raise CommandError."""
+        with _explain_errors():
+            frozen = self._credentials.get_frozen_credentials()
+            keys = Keys(frozen.access_key, frozen.secret_key, frozen.token or None)
+            if not re.fullmatch(r"[!-~]+", keys.access_key + (keys.token or "")):
+                raise CommandError("AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a character that no key has")
+        return keys
 
 
-def find_settings(environ: Mapping[str, str], *, allows_instance_role: bool) -> AwsSettings:
-    """Raise CommandError if there are no credentials, or if a setting is wrong."""
-    variables = {name: text.strip() for name, text in environ.items() if name.startswith("AWS_") and text.strip()}
-    sources = _Sources(variables, read_profile(variables, home=environ.get("HOME", "")))
-    credentials = _find_credentials(sources)
-    if credentials is None and not allows_instance_role:
+def _tidy_variables() -> None:
+    """botocore reads the environment by itself, in many places."""
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        if text := os.environ[name].strip():
+            os.environ[name] = text
+        else:
+            del os.environ[name]
+    if "AWS_PROFILE" in os.environ:
+        os.environ.pop("AWS_DEFAULT_PROFILE", None)
+    if ("AWS_ACCESS_KEY_ID" in os.environ) != ("AWS_SECRET_ACCESS_KEY" in os.environ):
+        raise CommandError("S3 needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
+
+
+def _check_files(session: Session) -> None:
+    """botocore passes over a file that it cannot read, and would then use another identity or another server."""
+    for variable in ("config_file", "credentials_file"):
+        path = os.path.expanduser(session.get_config_variable(variable))
+        try:
+            open(path, "rb").close()
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            # A service with credentials of its own often inherits the HOME of another user, and needs no profile.
+            if "AWS_ACCESS_KEY_ID" not in os.environ and "AWS_WEB_IDENTITY_TOKEN_FILE" not in os.environ:
+                raise CommandError(f"{path} cannot be read: {error.strerror}") from None
+            progress(f"  warning: {path} cannot be read, so its settings are not used: {error.strerror}")
+
+
+def _find_endpoint(session: Session) -> str:
+    if session.get_config_variable("ignore_configured_endpoint_urls"):
+        return ""
+    endpoint: str = ConfiguredEndpointProvider(session.full_config, session.get_scoped_config(), "s3").provide() or ""
+    if endpoint and not _URL.fullmatch(endpoint):
         raise CommandError(
-            "S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a profile, a web identity token or --instance-role"
+            "AWS_ENDPOINT_URL or the profile's endpoint_url must be http://HOST[:PORT] or https://HOST[:PORT]"
         )
-    return AwsSettings(
-        credentials or _find_instance_role(sources),
-        region=_choose(*map(sources.get_variable, ("AWS_REGION", "AWS_DEFAULT_REGION")), sources.find("region")).text,
-        endpoint=sources.find_endpoint("s3"),
-        ca_bundle=sources.find("ca_bundle").text,
-        sends_checksums=sources.find("request_checksum_calculation").text.lower() != "when_required",
+    return endpoint
+
+
+def _find_credentials(session: Session, region: str, *, allows_instance_role: bool) -> Credentials:
+    # A profile's `defaults_mode = auto` would ask the metadata service for the region.
+    session.set_default_client_config(Config(defaults_mode="standard", connect_timeout=CONNECT_TIMEOUT_S))
+    session.set_config_variable("ec2_metadata_v1_disabled", True)
+    session.register("before-send", _require_https)
+    resolver = create_credential_resolver(session, region_name=region)
+    session.register_component("credential_provider", resolver)
+    for name in _OBSOLETE_PROVIDERS:
+        resolver.remove(name)
+    # A web identity in the variables comes before the profile's role.
+    web_identity = resolver.get_provider("assume-role-with-web-identity")
+    resolver.remove(web_identity.METHOD)
+    resolver.insert_before("assume-role", web_identity)
+    if not allows_instance_role:
+        for name in _METADATA_PROVIDERS:
+            # Removing a provider would not do, because a profile's `credential_source` reaches it by another way.
+            resolver.get_provider(name).load = _refuse_metadata_service
+    if (credentials := session.get_credentials()) is not None:
+        return credentials
+    if os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
+        raise CommandError("--instance-role needs the metadata service, which AWS_EC2_METADATA_DISABLED turns off")
+    raise CommandError("--instance-role has found no metadata service, or the instance has no role")
+
+
+def _refuse_metadata_service() -> NoReturn:
+    raise CommandError(
+        "S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a profile with credentials of its own, "
+        "a web identity token or --instance-role"
     )
 
 
-def _choose(*settings: _Setting) -> _Setting:
-    return next((each for each in settings if each.text), settings[-1])
-
-
-def _find_credentials(sources: _Sources) -> Credentials | None:
-    profile = sources.profile
-    variables = {name.lower(): text for name, text in sources.variables.items() if name.isupper()}
-    if found := _find_keys(variables, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY") or _find_web_identity(sources):
-        return found
-    if "role_arn" in profile.settings or any(key.startswith("sso_") for key in profile.settings):
+def _require_https(request: AWSPreparedRequest, **_: object) -> None:
+    if not request.url.startswith("https://"):
         raise CommandError(
-            f"the AWS profile {profile.name} assumes a role or uses SSO; use another profile that has "
-            f"`credential_process = aws configure export-credentials --profile {profile.name}`"
+            "tokens and temporary keys are exchanged only over HTTPS; "
+            "set AWS_ENDPOINT_URL_STS or AWS_ENDPOINT_URL_SSO to an https:// URL"
         )
-    names = f"aws_access_key_id and aws_secret_access_key in the AWS profile {profile.name}"
-    if keys := _find_keys(profile.credentials, names):
-        return keys
-    if command := profile.settings.get("credential_process"):
-        return Process(command)
-    return _find_keys(profile.config, names)
 
 
-def _find_keys(place: Mapping[str, str], names: str) -> Keys | None:
-    """A token belongs to its keys, so all three come from one place."""
-    key, secret = place.get("aws_access_key_id"), place.get("aws_secret_access_key")
-    if key and secret:
-        return _check_keys(Keys(key, secret, place.get("aws_session_token") or None))
-    if key or secret:
-        raise CommandError(f"S3 needs both {names}, or neither")
-    return None
-
-
-def _find_web_identity(sources: _Sources) -> WebIdentity | None:
-    if not (token_file := sources.find("web_identity_token_file").text):
-        return None
-    if not (role_arn := sources.find("role_arn").text):
-        raise CommandError("a web identity token needs AWS_ROLE_ARN, or role_arn in the profile")
-    if (endpoint := sources.find_endpoint("sts")).startswith("http://"):
+@contextmanager
+def _explain_errors() -> Iterator[None]:
+    """Turn botocore's errors into CommandError, without the content of a file or the output of a process."""
+    try:
+        yield
+    except exceptions.ProfileNotFound as error:
+        raise CommandError(f"there is no AWS profile {printable(error.kwargs['profile'])}") from None
+    except exceptions.ConfigParseError as error:
         raise CommandError(
-            f"a web identity token is sent only over HTTPS; set AWS_ENDPOINT_URL_STS to another URL than {endpoint}"
-        )
-    return WebIdentity(token_file, role_arn, sources.find("role_session_name").text or "natsfleet", endpoint)
-
-
-def _find_instance_role(sources: _Sources) -> InstanceRole:
-    if sources.get_variable("AWS_EC2_METADATA_DISABLED").text.lower() != "true":
-        return InstanceRole(_check_url(sources.find("ec2_metadata_service_endpoint")).rstrip("/"))
-    if not any(name.startswith("AWS_CONTAINER_CREDENTIALS_") for name in sources.variables):
-        raise CommandError("--instance-role needs the metadata service, which AWS_EC2_METADATA_DISABLED turns off")
-    return InstanceRole(None)
-
-
-def _check_url(setting: _Setting) -> str:
-    if setting.text and not _URL.fullmatch(setting.text):
-        raise CommandError(f"{setting.place} must be http://HOST[:PORT] or https://HOST[:PORT]")
-    return setting.text
-
-
-def _check_keys(keys: Keys) -> Keys:
-    if not re.fullmatch(r"[!-~]+", keys.access_key_id + (keys.session_token or "")):
-        raise CommandError("AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a character that no key has")
-    return keys
+            f"{error.kwargs['path']} is not a text file with [sections] and lines of the form key = value; "
+            "it must be UTF-8 without a byte order mark, and repeat no section or key"
+        ) from None
+    except exceptions.ClientError as error:
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+        is_transient = status == 429 or status >= 500 or error.response["Error"].get("Code") in _TRANSIENT_CODES
+        raise CredentialsError(printable(str(error)), is_transient=is_transient) from None
+    except (exceptions.BotoCoreError, OSError) as error:
+        is_transient = isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError)
+        raise CredentialsError(printable(str(error).strip()), is_transient=is_transient) from None
+    except (ValueError, TypeError, AttributeError, LookupError, RuntimeError) as error:
+        # botocore checks little of what it reads, so these are what a mistake in it raises.
+        raise CommandError(
+            "the AWS profile is malformed, or its credential_process has printed no JSON with Version, AccessKeyId, "
+            f"SecretAccessKey and at most an Expiration with a zone ({type(error).__name__}: {printable(str(error))})"
+        ) from None

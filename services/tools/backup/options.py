@@ -53,9 +53,9 @@ def parse_count(text: str) -> int:
 def open_storage(options: argparse.Namespace) -> Storage:
     location = options.location
     if location.startswith("s3://"):
-        from services.tools.backup.s3 import S3Storage  # Lazy import of the S3 library.
+        from services.tools.backup.s3 import S3Storage  # Lazy import of the libraries for S3.
 
-        return S3Storage(location, os.environ, allows_instance_role=options.instance_role)
+        return S3Storage(location, allows_instance_role=options.instance_role)
     if not location or "://" in location:
         raise CommandError("the location must be a directory or s3://BUCKET/PREFIX")
     if os.path.exists(location) and not os.path.isdir(location):

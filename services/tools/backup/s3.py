@@ -6,18 +6,18 @@ import os
 import random
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar, assert_never, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from services.shared.client.errors import CommandError
 from services.shared.wire.text_files import decode_trimmed_lines
-from services.tools.backup.aws_settings import AwsSettings, InstanceRole, Keys, Process, WebIdentity, find_settings
+from services.tools.backup.aws_settings import AwsSettings, CredentialsError, Keys
 from services.tools.backup.storage import Listed, OutageError
 from services.tools.command import STOPPING, progress
 
@@ -34,8 +34,8 @@ PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 15.0
 LIBRARY_RETRIES: Final = 4
 """The library repeats a single request at once, such as one page of a long list. It never waits for long."""
-_NO_METADATA_SERVICE: Final = "none:"
-"""No request can be sent there. The library would fall back on Amazon's address if it found no credentials."""
+KEYS_CACHED_FOR: Final = timedelta(seconds=30)
+"""The library asks for the keys again after this time at the latest. botocore knows when they expire."""
 _RESOLVED_VARIABLE: Final = re.compile(
     r"AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|WEB_IDENTITY_TOKEN_FILE|ROLE_\w+|(DEFAULT_)?REGION|ENDPOINT_URL\w*)"
 )
@@ -51,16 +51,11 @@ _TRANSIENT_CODES: Final = ("RequestTimeout", "BadDigest", "IncompleteBody", "Ope
 
 @contextmanager
 def _hide_variables() -> Iterator[None]:
-    """Keep the library from reading empty variables, and those that `find_settings` has decided on.
+    """Keep the library from reading the variables that `AwsSettings` has decided on.
 
-    It reads all `AWS_` variables when a store is created, and has no option against that. The others stay in force,
-    such as those for a container's role.
+    It reads all `AWS_` variables when a store is created, and has no option against that. The others stay in force.
     """
-    hidden = {
-        name: os.environ.pop(name)
-        for name, text in list(os.environ.items())
-        if _RESOLVED_VARIABLE.fullmatch(name) or (name.startswith("AWS_") and not text.strip())
-    }
+    hidden = {name: os.environ.pop(name) for name in list(os.environ) if _RESOLVED_VARIABLE.fullmatch(name)}
     try:
         yield
     finally:
@@ -70,34 +65,21 @@ def _hide_variables() -> Iterator[None]:
 class S3Storage:
     """Keeps the objects below the prefix of `s3://BUCKET/PREFIX`."""
 
-    def __init__(self, location: str, environ: Mapping[str, str], *, allows_instance_role: bool) -> None:
+    def __init__(self, location: str, *, allows_instance_role: bool) -> None:
         if (parts := _LOCATION.fullmatch(location)) is None:
             raise CommandError("an S3 location is s3://BUCKET or s3://BUCKET/PREFIX, without credentials or a port")
         self._location = location
         self._secrets: set[str] = set()
         self._has_answered = self._has_given_up = False
-        settings = find_settings(environ, allows_instance_role=allows_instance_role)
-        self._store = self._call(lambda: self._open(parts["bucket"], (parts["prefix"] or "").strip("/"), settings))
+        self._settings = AwsSettings(allows_instance_role=allows_instance_role)
+        self._keys: Keys
+        self._store = self._call(lambda: self._open(parts["bucket"], (parts["prefix"] or "").strip("/")))
         self._has_answered = False
 
-    def _open(self, bucket: str, prefix: str, settings: AwsSettings) -> S3Store:
-        options = {"region": settings.region, "endpoint": settings.endpoint, "metadata_endpoint": _NO_METADATA_SERVICE}
+    def _open(self, bucket: str, prefix: str) -> S3Store:
+        settings = self._settings
+        options = {"region": settings.region, "endpoint": settings.endpoint}
         options["checksum_algorithm"] = "SHA256" if settings.sends_checksums else ""  # Object Lock demands one
-        provider = None
-        match credentials := settings.credentials:
-            case Keys(key, secret, token):
-                self._note_secrets(credentials)
-                options |= {"access_key_id": key, "secret_access_key": secret, "session_token": token or ""}
-            case WebIdentity(token_file, role_arn, session_name, sts_endpoint):
-                Path(token_file).read_bytes()  # the library would report a missing file as a failure of the network
-                options |= {"web_identity_token_file": token_file, "role_arn": role_arn}
-                options |= {"role_session_name": session_name, "endpoint_url_sts": sts_endpoint}
-            case Process():
-                provider = self._build_provider(credentials)
-            case InstanceRole(endpoint):
-                options["metadata_endpoint"] = _NO_METADATA_SERVICE if endpoint is None else endpoint
-            case _:
-                assert_never(credentials)
         client: ClientConfig = {
             "allow_http": settings.endpoint.startswith("http://"),
             "connect_timeout": CONNECT_TIMEOUT,
@@ -114,26 +96,23 @@ class S3Storage:
                 config=cast("S3Config", config),
                 client_options=client,
                 retry_config={"max_retries": LIBRARY_RETRIES, "retry_timeout": CONNECT_TIMEOUT},
-                credential_provider=provider,
+                credential_provider=self._provide_keys,
             )
 
-    def _build_provider(self, process: Process) -> Callable[[], S3Credential]:
-        """Return the function that the library calls whenever its keys are about to expire."""
-        unused = [process.run()]  # a failure is explained best outside the library
+    def _renew_keys(self) -> None:
+        """This precedes each request, because a failure is explained best outside the library."""
+        self._keys = keys = self._settings.fetch_keys()
+        self._secrets |= {each for each in (keys.secret_key, keys.token) if each}
 
-        def provide() -> S3Credential:
-            self._note_secrets(keys := unused.pop() if unused else process.run())
-            return {
-                "access_key_id": keys.access_key_id,
-                "secret_access_key": keys.secret_access_key,
-                "token": keys.session_token,
-                "expires_at": keys.expiration_utc,
-            }
-
-        return provide
-
-    def _note_secrets(self, keys: Keys) -> None:
-        self._secrets |= {each for each in (keys.secret_access_key, keys.session_token) if each}
+    def _provide_keys(self) -> S3Credential:
+        """With this function, the library looks for no credentials by itself."""
+        keys = self._keys
+        return {
+            "access_key_id": keys.access_key,
+            "secret_access_key": keys.secret_key,
+            "token": keys.token,
+            "expires_at": datetime.now(UTC) + KEYS_CACHED_FOR,
+        }
 
     def __str__(self) -> str:
         return self._location
@@ -169,7 +148,10 @@ class S3Storage:
         deadline_s, pause_s = time.monotonic() + RETRY_FOR_S, PAUSE_S_MIN
         while True:
             try:
+                self._renew_keys()
                 result = request()
+            except CredentialsError as error:
+                cause, is_transient = f"{self._location}: {error}", error.is_transient and self._has_answered
             except (BaseError, OSError, ValueError) as error:
                 cause, is_transient = f"{self._location}: {self._explain(str(error))}", self._is_transient(str(error))
             else:

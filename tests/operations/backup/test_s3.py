@@ -1,32 +1,24 @@
 """S3's passing errors, Object Lock and the sources of credentials, against a mock."""
 
+import hashlib
 import json
 import os
 import signal
 import time
+from datetime import datetime, timedelta, timezone
+from functools import partial
 
 import pytest
 import trio
 
 from services.tools.backup import s3
 from services.tools.backup.storage import OutageError
-from tests.kit.aws_mock import WEB_TOKEN, Refusal, aws_mock
+from tests.kit.aws_mock import SSO_TOKEN, WEB_TOKEN, Refusal
 from tests.kit.dead_letters import read_payloads
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, eventually_blocking
 from tests.operations.backup.commands import Commands
 
 KEYS = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": "never-printed"}
-
-
-@pytest.fixture
-def aws(tmp_path, monkeypatch):
-    with aws_mock(tmp_path) as mock:
-        # In this process, the library reads the real environment.
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            monkeypatch.delenv(name)
-        for name in ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"):
-            monkeypatch.setenv(name, mock.environment[name])
-        yield mock
 
 
 @pytest.fixture
@@ -66,7 +58,8 @@ async def test_passing_errors_are_outlasted(on_s3, js, aws, refusal):
 
 def test_retries_end_at_the_deadline_and_are_not_repeated_for_the_clean_up(aws, monkeypatch):
     monkeypatch.setattr(s3, "RETRY_FOR_S", 1.0)
-    storage, requests = s3.S3Storage("s3://bucket", aws.environment | KEYS, allows_instance_role=False), []
+    os.environ.update(KEYS)
+    storage, requests = s3.S3Storage("s3://bucket", allows_instance_role=False), []
     aws.refuse = lambda method, key: requests.append(method) or Refusal(400, "RequestTimeout")
     with pytest.raises(OutageError, match="RequestTimeout"):
         storage.put("a", b"")
@@ -100,10 +93,10 @@ async def test_profiles(on_s3, aws, tmp_path):
         "[default]\nregion = eu-west-1\ns3 =\n  addressing_style = path\n"
         f"[profile process]\ncredential_process = echo '{keys}'\n"
         "[profile failing]\ncredential_process = echo never-printed\n"
-        "[profile sso]\nsso_session = company\n"
+        "[profile sso]\nsso_session = company\nsso_role_name = backup\n"
     )
     text = "; comment\r\n[default]\r\naws_access_key_id=PROFILE\r\naws_secret_access_key = never%printed\r\n"
-    (folder / "credentials").write_text(text, encoding="utf-8-sig", newline="")
+    (folder / "credentials").write_text(text, newline="")
     await on_s3().run("backup")
     assert (aws.access_keys, aws.regions) == ({"PROFILE"}, {"eu-west-1"})
     await on_s3(AWS_PROFILE="process").run("list")
@@ -111,7 +104,7 @@ async def test_profiles(on_s3, aws, tmp_path):
     assert aws.access_keys == {"PROFILE", "PROCESS", "VARIABLE"}
     for profile, cause in (
         ("failing", "has printed no JSON"),
-        ("sso", "export-credentials"),
+        ("sso", "sso-session does not exist"),
         ("x", "no AWS profile x"),
     ):
         result = await on_s3(AWS_PROFILE=profile).run("list", fails=True)
@@ -144,12 +137,48 @@ async def test_web_identity(on_s3, aws, tmp_path):
     token.write_text(WEB_TOKEN + "2")
     result = await commands.run("list", fails=True)
     assert "InvalidIdentityToken" in result["error"] and WEB_TOKEN not in result["text"]
-    assert "needs AWS_ROLE_ARN" in await on_s3(AWS_WEB_IDENTITY_TOKEN_FILE=str(token)).refusal("list")
+    assert "AWS_ROLE_ARN" in await on_s3(AWS_WEB_IDENTITY_TOKEN_FILE=str(token)).refusal("list")
     assert aws.metadata_requests == 0
+
+
+async def test_assumed_role(on_s3, aws, tmp_path):
+    (config := tmp_path / "config").write_text(
+        "[default]\nrole_arn = arn:aws:iam::1:role/backup\nsource_profile = own\ndefaults_mode = auto\n"
+        "[profile own]\naws_access_key_id = OWN\naws_secret_access_key = never-printed\n"
+        "[profile instance]\nrole_arn = arn:aws:iam::1:role/backup\ncredential_source = Ec2InstanceMetadata\n"
+        "[profile container]\nrole_arn = arn:aws:iam::1:role/backup\ncredential_source = EcsContainer\n"
+    )
+    container = f"{aws.environment['AWS_ENDPOINT_URL']}/latest/role"
+    variables = {"AWS_CONFIG_FILE": str(config), "AWS_CONTAINER_CREDENTIALS_FULL_URI": container}
+    await on_s3(**variables).run("backup")
+    for profile in ("instance", "container"):
+        assert "--instance-role" in await on_s3(**variables, AWS_PROFILE=profile).refusal("list")
+    assert (aws.role_signers, aws.metadata_requests) == (["OWN"], 0)
+    for profile in ("instance", "container"):
+        await on_s3(**variables, AWS_PROFILE=profile).run("list", "--instance-role")
+    assert (aws.role_signers, aws.access_keys) == (["OWN", "INSTANCE", "INSTANCE"], {"ASSUMED"})
+
+
+async def test_sso_login(on_s3, aws, tmp_path):
+    (cache := tmp_path / ".aws/sso/cache").mkdir(parents=True)
+    (tmp_path / ".aws/config").write_text(
+        "[default]\nsso_session = company\nsso_account_id = 1\nsso_role_name = backup\n"
+        "[sso-session company]\nsso_start_url = https://login.invalid\nsso_region = eu-west-1\n"
+    )
+    commands = on_s3()
+    # botocore finds the cache when it is imported, so the command must start cold, which it does if it has input.
+    run = partial(commands.tool.run, *commands.arguments("backup"), stdin=b"\n")
+    assert "SSO Token" in (await run(fails=True)).err
+    login = {"accessToken": SSO_TOKEN, "expiresAt": "2100-01-01T00:00:00Z"}
+    (cache / f"{hashlib.sha1(b'company').hexdigest()}.json").write_text(json.dumps(login))
+    await run()
+    assert (aws.access_keys, aws.metadata_requests) == ({"SSO"}, 0)
 
 
 async def test_instance_role_is_used_only_when_asked_for(on_s3, aws):
     assert "--instance-role" in await on_s3().refusal("backup")
+    container = f"{aws.environment['AWS_ENDPOINT_URL']}/latest/role"
+    assert "--instance-role" in await on_s3(AWS_CONTAINER_CREDENTIALS_FULL_URI=container).refusal("backup")
     assert "or neither" in await on_s3(AWS_ACCESS_KEY_ID="HALF").refusal("backup", "--instance-role")
     assert aws.metadata_requests == 0
     await on_s3().run("backup", "--instance-role")
@@ -166,10 +195,24 @@ async def test_empty_variables_count_as_unset(on_s3, aws, tmp_path):
     assert (aws.access_keys, aws.regions) == ({"VARIABLE", "WEB", "INSTANCE"}, {"us-east-1"})
 
 
-@pytest.mark.parametrize("expiration", ["2100-01-01T00:00:00+02:00", "2100-01-01T00:00:00"])
-def test_keys_of_a_process_may_expire_in_any_time_zone(aws, tmp_path, expiration):
-    keys = json.dumps({"Version": 1, "AccessKeyId": "PROCESS", "SecretAccessKey": "secret", "Expiration": expiration})
-    (config := tmp_path / "config").write_text(f"[default]\ncredential_process = echo '{keys}'\n")
-    environment = aws.environment | {"AWS_CONFIG_FILE": str(config)}
-    s3.S3Storage("s3://bucket", environment, allows_instance_role=False).put("a", b"")
-    assert aws.access_keys == {"PROCESS"}
+def test_keys_of_a_process_are_renewed_before_they_expire(aws, tmp_path):
+    def print_keys(access_key, minutes):
+        expiration = datetime.now(timezone(timedelta(hours=2))) + timedelta(minutes=minutes)
+        keys = {
+            "Version": 1,
+            "AccessKeyId": access_key,
+            "SecretAccessKey": "secret",
+            "Expiration": expiration.isoformat(),
+        }
+        (tmp_path / "keys").write_text(json.dumps(keys))
+
+    (config := tmp_path / "config").write_text(f"[default]\ncredential_process = cat {tmp_path}/keys\n")
+    os.environ["AWS_CONFIG_FILE"] = str(config)
+    print_keys("FIRST", 1)
+    storage = s3.S3Storage("s3://bucket", allows_instance_role=False)
+    storage.put("a", b"")
+    print_keys("SECOND", 600)
+    eventually_blocking(lambda: storage.put("a", b"") or "SECOND" in aws.access_keys)
+    print_keys("THIRD", 600)
+    storage.put("a", b"")
+    assert aws.access_keys == {"FIRST", "SECOND"}
