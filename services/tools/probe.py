@@ -93,7 +93,7 @@ def _read_own_page(path: str) -> Response:
     except CommandError as error:
         return Response(0, str(error))
     if (key := next((each for each in node.supervisors if each.monitor_url), None)) is None:
-        return Response(0, f"{node.router.server_name} names no monitoring port; it has none, or runs release 1.1.0")
+        return Response(0, f"{node.router.server_name} names no monitoring port")
     page = quote(path.lstrip("/"), safe=string.punctuation)
     return probe(f"{key.monitor_url}/{page}", is_own_port=True, token=key.monitor_token)
 

@@ -75,9 +75,5 @@ async def _request_step(client: Client, removal: Removal, *, leader_id: str) -> 
         return RemovalStatus(text=f"waiting for a response from JetStream ({error})", is_blocked=True)
     if response.data is not None:
         return response.data
-    # A release that knows the action answers every well-formed request with a status.
     cause = response.error.description if response.error else "no status"
-    raise CommandError(
-        f"{response.server.name} did not accept the request ({cause}). If it runs release 1.1.0 or an earlier one, "
-        "upgrade it first: the meta leader and the node that the command is connected to must know `remove`"
-    )
+    raise CommandError(f"{response.server.name} did not accept the request ({cause})")

@@ -26,7 +26,6 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState, retry
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import STAGED_KEY
-from services.shared.wire.stored_formats import PARTS_FORMAT
 from services.tools.tasks import Job, open_tasks
 
 FRAGMENT_OVERHEAD_BYTES: Final = 512
@@ -35,13 +34,16 @@ CONSUMERS_PER_BATCH: Final = 16
 CONSUMERS_PER_PLAN: Final = 256
 PLAN_TIMEOUT_S: Final = 15.0
 PLAN_S_PER_STREAM: Final = 0.005
+STAGING_FORMAT_MIN: Final = 9
+"""In earlier stored formats, a staged stream expires messages and cannot stand beside the one that it replaces."""
 
 
 def check_release(staging_format: int) -> None:
-    """Raise CommandError unless `ACCOUNT.BACKUP` has said that all nodes can plan and stage streams."""
-    if not staging_format:
+    """Raise CommandError unless `ACCOUNT.BACKUP` has said that the server can stage streams as this release needs."""
+    if staging_format < STAGING_FORMAT_MIN:
         raise CommandError(
-            "a JetStream node runs release 1.0.0 or an earlier one; upgrade all nodes, or use that release's command"
+            "the server still writes an old stored format; upgrade all nodes to release 1.2.0 or a later one, "
+            "and run `natsfleet admin finalize`"
         )
 
 
@@ -104,16 +106,14 @@ async def define_consumers(js: JetStream, stream: str, configs: Mapping[str, Jso
         await load(js, stream, ImportBatch(definitions=dict(encoded[start : start + CONSUMERS_PER_BATCH])))
 
 
-async def set_positions(js: JetStream, stream: str, states: Mapping[str, ConsumerState], *, store_format: int) -> None:
-    """Set the positions of a staged stream's consumers. A large one is sent in parts, if the format has them."""
+async def set_positions(js: JetStream, stream: str, states: Mapping[str, ConsumerState]) -> None:
+    """Set the positions of a staged stream's consumers. A large one is sent in parts."""
     whole = dict[str, ConsumerState]()
     for name, state in states.items():
         encoded = msgspec.json.encode(SavedConsumer({}, state))
-        if isinstance(saved := decode_saved_consumer(encoded, may_split=store_format >= PARTS_FORMAT), SplitConsumer):
+        if isinstance(saved := decode_saved_consumer(encoded, may_split=True), SplitConsumer):
             parts = [ImportBatch(consumers={name: each}, part=part) for each, part in iter_parts(saved)]
             await retry(partial(_send_all, js, f"STREAM.IMPORT.{stream}", parts))  # only the first can be repeated
-        elif store_format < PARTS_FORMAT:
-            await load(js, stream, ImportBatch(consumers={name: state}))
         else:
             whole[name] = state
     small = list(whole.items())

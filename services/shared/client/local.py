@@ -29,7 +29,7 @@ def select_local_node(wanted: str) -> LocalNode:
         raise CommandError(f"several nodes run here: {listed}; set {NODE_VARIABLE} to the name or the pid of one")
     raise CommandError(
         f"no node {'' if wanted == ONLY_NODE else f'{wanted} '}with a maintenance socket runs here; run the command on "
-        "the node's host or in its container, as its user or as root. Release 1.0.0 and earlier have no such socket"
+        "the node's host or in its container, as its user or as root"
     )
 
 

@@ -107,4 +107,4 @@ async def open_deployment(client: Client) -> Deployment:
     except ApiError as error:
         if error.err_code != ErrorCode.UNAVAILABLE:
             raise
-        raise CommandError(f"{error}. nats-server, and natsfleet before 1.0.0, lack this request") from None
+        raise CommandError(f"{error}. nats-server lacks this request") from None

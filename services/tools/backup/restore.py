@@ -102,7 +102,7 @@ class Restore:
         check_release(self._deployment.staging_format)
         await self._plan(is_dry_run=is_dry_run)
         due = [task for task in self._tasks.values() if task.is_due]
-        if is_dry_run or self._planner.deletes_first:
+        if is_dry_run or self._settings.deletes_first:
             await self._check_readable([task for task in due if is_dry_run or task.existing.live])
             if any(task.failure for task in due):
                 await self._planner.ask_server()
@@ -175,8 +175,6 @@ class Restore:
         )
         if run.jwts and self._settings.with_jwts and not self._deployment.is_system:
             progress("  The run's JWTs are left out, because they need a user of the system account")
-        if self._planner.deletes_first and not self._settings.deletes_first and any(task.existing.live for task in due):
-            progress("  warning: the upgrade is not finalized, so streams are deleted before they are restored")
         for failure in run.failures:
             progress(f"  warning: the run has no copy, or an earlier one, of {printable(failure)}")
         for task in self._tasks.values():
@@ -190,7 +188,7 @@ class Restore:
             yield f"{task.key} was activated by an earlier attempt"
         elif (live := task.existing.live) is not None:
             state = f"with {counted(live.info.state.messages, 'message')}" if live.info else "but does not answer"
-            timing = "deleted first" if self._planner.deletes_first else "replaced once its copy is verified"
+            timing = "deleted first" if self._settings.deletes_first else "replaced once its copy is verified"
             yield f"{task.key} exists {state}, and is {'kept' if task.is_kept else timing}"
         for found in task.existing.unfinished if task.is_kept else ():
             yield f"warning: the unfinished copy {printable(found.name)} takes room until you delete it"
@@ -232,7 +230,7 @@ class Restore:
         for found in task.existing.unfinished:
             if resumed is None or found.name != resumed.name:
                 await self._delete(task, found.name)
-        if self._planner.deletes_first:
+        if self._settings.deletes_first:
             await self._delete_live(task)
 
     async def _stage(self, task: Task) -> None:
@@ -245,7 +243,7 @@ class Restore:
         bar = _ChunkProgress("restored", tasks)
 
         async def fill_one(task: Task) -> None:
-            staged, store_format = self._staged[task.key].name, self._deployment.staging_format
+            staged = self._staged[task.key].name
             digest = hashlib.sha256()
 
             async def on_loaded(chunk: Chunk, entries: bytes) -> None:
@@ -255,7 +253,7 @@ class Restore:
 
             with bar:
                 js, wanted = self._api(task), task.wanted
-                await fill(js, self._repository, wanted, staged, store_format=store_format, on_loaded=on_loaded)
+                await fill(js, self._repository, wanted, staged, on_loaded=on_loaded)
             self._digests[task.key] = digest.hexdigest() if self._settings.with_digests else ""
             equal = f"{counted(wanted.saved.messages, 'message')} equal"
             progress(f"  [{len(self._digests)}/{len(tasks)}] {task.key}: {equal}")
@@ -270,7 +268,7 @@ class Restore:
             staged = self._staged[task.key]
             if task.key not in self._deleted and (cause := self._planner.explain_hold(task, deleted=self._deleted)):
                 raise CommandError(cause)
-            await verify_staged(js, task.wanted, staged, store_format=self._deployment.staging_format)
+            await verify_staged(js, task.wanted, staged)
             await self._make_way(task)
             if task.plan.staging.is_replacement:
                 await js.call(f"STREAM.DELETE.{task.key.stream}", Activation(staged.created))

@@ -19,7 +19,6 @@ from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import verify_jwt
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import StreamKey
 from services.tools.backup.repository import Repository
@@ -72,7 +71,6 @@ class Planner:
         self._by_key = {task.key: task for task in self.tasks}
         ordered = sorted(self.tasks, key=lambda task: task.key.account)
         self._by_account = {name: list(tasks) for name, tasks in groupby(ordered, key=lambda task: task.key.account)}
-        self.deletes_first: Final = settings.deletes_first or deployment.staging_format < REPLACEMENT_FORMAT
         self.stream_names: dict[str, set[str]] = {}
         """The streams of each account that the server has."""
         self._is_restricted = False
@@ -194,7 +192,7 @@ class Planner:
         for task in (task for task in tasks if task.key.stream in errors):
             task.failure = errors[task.key.stream]
         while due := self._list_due(tasks):
-            plan = await self._plan(account, due, shares, deletes_first=self.deletes_first)
+            plan = await self._plan(account, due, shares, deletes_first=self._settings.deletes_first)
             self.begun = self.begun or plan.now
             for task, each in zip(due, plan.streams, strict=True):
                 task.plan = each
@@ -204,7 +202,7 @@ class Planner:
                 if all(task.is_due for task in due):
                     return plan.shares
                 continue
-            if not self.deletes_first and any(task.existing.live for task in due):
+            if not self._settings.deletes_first and any(task.existing.live for task in due):
                 plan = await self._plan(account, due, shares, deletes_first=True)
             for task, alternative in zip(due, plan.streams, strict=True):
                 if task.plan.error:

@@ -15,9 +15,7 @@ from services.shared.backup.reader import split_batches
 from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo
-from services.shared.engine.native import SequenceSet
 from services.shared.wire.jetstream_values import STAGED_KEY
-from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 from services.shared.wire.times import parse_rfc3339_ns
 from services.tools.backup.codec import DamageError
 from services.tools.backup.export import Head, StreamReader
@@ -96,16 +94,13 @@ async def fill(
     wanted: WantedStream,
     staged: str,
     *,
-    store_format: int,
     on_loaded: Callable[[Chunk, bytes], Awaitable[None]],
 ) -> None:
     """Import what the stream `staged` lacks, and compare all of it with the backup. `on_loaded` gets the entries."""
     saved, reader = wanted.saved, StreamReader(js, staged)
-    may_expire = _may_expire(wanted, store_format=store_format)
 
     async def verify(chunk: Chunk, entries: bytes) -> None:
-        is_equal = await reader.checksum(chunk.first, chunk.last) == await compute(zlib.crc32, entries)
-        if not is_equal and not (may_expire and await _has_only_saved(reader, chunk, entries)):
+        if await reader.checksum(chunk.first, chunk.last) != await compute(zlib.crc32, entries):
             raise MismatchError(f"it differs from the backup between sequences {chunk.first} and {chunk.last}")
         await on_loaded(chunk, entries)
         verifying.release()
@@ -126,33 +121,22 @@ async def fill(
     skip = encode_entry("", b"", seq=last_seq, time_ns=time_ns) if last_seq else b""
     was_purged = bool(saved.first_seq) and not last_seq
     loaded = await load(js, staged, ImportBatch(skip, sources=saved.sources, was_purged=was_purged))
-    if loaded.last_seq != last_seq or not (may_expire or loaded.messages == saved.messages):
+    if loaded.last_seq != last_seq or loaded.messages != saved.messages:
         raise MismatchError(
             f"it has {loaded.messages} messages up to sequence {loaded.last_seq}, "
             f"but the backup has {saved.messages} up to {last_seq}"
         )
     await define_consumers(js, staged, {name: each.config for name, each in wanted.consumers.items()})
     states = {name: each.state for name, each in wanted.consumers.items()}
-    await set_positions(js, staged, states, store_format=store_format)
+    await set_positions(js, staged, states)
 
 
-def _may_expire(wanted: WantedStream, *, store_format: int) -> bool:
-    return store_format < REPLACEMENT_FORMAT and any(map(wanted.config.get, ("max_age", "allow_msg_ttl")))
-
-
-async def verify_staged(js: JetStream, wanted: WantedStream, staged: StreamInfo, *, store_format: int) -> None:
+async def verify_staged(js: JetStream, wanted: WantedStream, staged: StreamInfo) -> None:
     """Check that a filled stream still answers with all its messages, because its nodes may have failed since."""
     now, saved = await js.stream(staged.name), wanted.saved
-    is_whole = now.state.messages == saved.messages or _may_expire(wanted, store_format=store_format)
+    is_whole = now.state.messages == saved.messages
     if now.created != staged.created or now.state.last_seq < saved.last_seq or not is_whole:
         raise MismatchError(f"its copy has {now.state.messages} of the {saved.messages} messages that were loaded")
-
-
-async def _has_only_saved(reader: StreamReader, chunk: Chunk, entries: bytes) -> bool:
-    """Compare those messages of a chunk that have not expired."""
-    stored = b"".join([each async for each in reader.chunks(chunk.first, chunk.last)])
-    (found := SequenceSet()).add_entries(stored)
-    return stored == found.select(entries)
 
 
 async def verify_live(js: JetStream, wanted: WantedStream, *, created: str, sha256: str) -> RestoredStream:

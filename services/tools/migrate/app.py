@@ -141,9 +141,8 @@ async def _run(options: argparse.Namespace) -> run.Outcome:
                 ways[account] = WayBack(original=old, natsfleet=new, settings=settings)
             else:
                 journal = load_journal(state, source=str(old.client.servers), target=str(new.client.servers))
-                store_format = (await new.read(BackupAccounts, "ACCOUNT.BACKUP")).staging_format
-                check_release(store_format)
-                migrations[account] = Migration(old, new, journal, settings, store_format=store_format)
+                check_release((await new.read(BackupAccounts, "ACCOUNT.BACKUP")).staging_format)
+                migrations[account] = Migration(old, new, journal, settings)
         if options.back:
             return await run.go_back(ways, should_abort=options.abort, ack_wait_s=options.ack_wait)
         if options.abort:

@@ -40,12 +40,9 @@ def _warn_about_settings(name: str, record: StreamRecord) -> None:
 
 
 class Migration:
-    """Moves the streams of one account. It is a `cutover.Move`. `store_format` is the target's."""
+    """Moves the streams of one account. It is a `cutover.Move`."""
 
-    def __init__(
-        self, source: JetStream, target: JetStream, journal: Journal, settings: Settings, *, store_format: int
-    ) -> None:
-        self._store_format = store_format
+    def __init__(self, source: JetStream, target: JetStream, journal: Journal, settings: Settings) -> None:
         self.source = source
         self._target = target
         self._journal = journal
@@ -267,7 +264,7 @@ class Migration:
         await copy_consumers(
             target, name, {item.name: record.consumers.get(item.name, item.config) for item in consumers}
         )
-        await set_positions(target, name, states, store_format=self._store_format)
+        await set_positions(target, name, states)
 
     async def _settle(self, name: str) -> StreamState:
         """Copy until both sides match. Publishes already queued on the source may still arrive."""

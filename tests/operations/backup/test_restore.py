@@ -7,7 +7,6 @@ import pytest
 import trio
 
 from services.shared.backup.plans import name_replacement
-from tests.durability.test_formats import unpack
 from tests.kit.dead_letters import create_streams, read_payloads, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
@@ -409,21 +408,6 @@ async def test_swap_needs_the_permission_to_delete(fleet, tmp_path):
         await js.publish("S.a", b"later")
         assert "may not publish to $JS.API.STREAM.DELETE.S" in (await refusals(commands, "--replace"))["S"]
         assert await names(js) == ["S"] and await read_payloads(js, "S") == [b"later"]
-
-
-async def test_replace_deletes_first_until_the_upgrade_is_finalized(fleet, tmp_path):
-    unpack("plain", fleet.folder, 5)
-    cluster = JetStreamCluster(fleet, 1).start()
-    await cluster.wait_healthy()
-    commands = Commands(tmp_path, fleet["n1"])
-    async with cluster.client() as js:
-        await js.create_stream("SHORT", max_age=3 * SECOND_NS)
-        await js.publish("SHORT.a")
-        expected = await contents(js, ["ORDERS"])
-        await commands.run("backup")
-        await js.wait_for_messages("SHORT", 0)
-        assert "the upgrade is not finalized" in (await commands.run("restore", "--replace"))["text"]
-        assert await contents(js, ["ORDERS"]) == expected
 
 
 @pytest.mark.parametrize("body", [b"{}", b"\x83\xa6offset\x00\xa5total\x01\xa4data\xc4\x01\xc1"])
