@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import re
 from pathlib import Path
 
+import msgspec
 from prometheus_client.metrics_core import Metric
 from reference_tables import render_table
 
 from services.monitor.metrics.native import collect_metrics
+from services.monitor.metrics.views import NativeViews
 from services.shared.linux.usage import RoleUsage
 
 SAMPLE = Path("spec/metrics_sample.json")
@@ -36,7 +37,7 @@ SECTIONS = {
 
 def render_metrics(root: Path) -> dict[str, str]:
     """Return the Markdown of each part, by its name."""
-    views = json.loads((root / SAMPLE).read_text(encoding="utf-8"))
+    views = msgspec.json.decode((root / SAMPLE).read_bytes(), type=NativeViews)
     usage = RoleUsage(role="router", cpu_s=1, resident_bytes=1, open_fds=1, started_s=1)
     sections: dict[str, list[Metric]] = {section: [] for section in SECTIONS}
     for family in collect_metrics(views, [usage], internal_errors={"monitor": 0}):

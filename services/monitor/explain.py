@@ -5,20 +5,33 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 from starlette.requests import Request
 
 from services.monitor.system.client import NoSuchServerError, ServerQueryClient
 from services.monitor.system.reports import resolve_account
-from services.monitor.system.shapes import list_of, record, text
 from services.monitor.web.responses import HttpResponse, render_reply
 from services.shared.wire.json_text import encode_json
 
 PERMISSION_PARAMS: Final = ("user", "subject", "op", "queue")
 DELIVERY_PARAMS: Final = ("account", "subject")
 
-_RECEIVER: Final = record({"account": text}, server_id=text)
-_DELIVERY: Final = record({"cases": list_of(record({"receivers": list_of(_RECEIVER)}, subject=text))})
+
+class _Receiver(Struct, frozen=True):
+    account: str
+    server_id: str = ""
+
+
+class _Case(Struct, frozen=True):
+    receivers: list[_Receiver]
+    subject: str = ""
+
+
+class _Delivery(Struct, frozen=True):
+    """What must hold for `WHYDELIVERY`. The response keeps all other fields, so it is built from the JSON."""
+
+    cases: list[_Case]
 
 
 async def why_permission(servers: ServerQueryClient, request: Request) -> HttpResponse:
@@ -33,7 +46,7 @@ async def why_delivery(servers: ServerQueryClient, request: Request) -> HttpResp
     """
     options = _parse_options(request, DELIVERY_PARAMS)
     options["account"] = await resolve_account(servers, options["account"])
-    reply = (await servers.query("WHYDELIVERY", options, shape=_DELIVERY))[0]
+    reply = (await servers.query("WHYDELIVERY", options, kind=_Delivery))[0]
     data = reply.data
     if data:
         hops = [
@@ -54,7 +67,7 @@ async def why_delivery(servers: ServerQueryClient, request: Request) -> HttpResp
 async def _query_remote_receivers(servers: ServerQueryClient, receiver: dict[str, Any], subject: str) -> dict[str, Any]:
     options = {"account": receiver["account"], "subject": subject, "arrived": True}
     try:
-        [reply] = await servers.query("WHYDELIVERY", options, server=receiver["server_id"], shape=_DELIVERY)
+        [reply] = await servers.query("WHYDELIVERY", options, server=receiver["server_id"], kind=_Delivery)
     except NoSuchServerError:
         return {"unknown": "the server is not reachable from this monitoring port"}
     data = reply.data

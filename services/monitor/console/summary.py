@@ -22,8 +22,9 @@ from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
 from services.monitor.problems.observation import Observation, Server
 from services.monitor.problems.watcher import FRESH_S, ProblemWatcher
 from services.monitor.system.client import ACCOUNT_STATISTICS, WRONG_SHAPE, ServerQueryClient, ServerRef, ServerReply
+from services.monitor.system.jsz import HostedStream, Jsz
 from services.monitor.system.reports import fetch, fetch_each, fetch_jetstream_reports, fetch_or_error
-from services.monitor.system.views import Accstatz, Connz, Healthz, HostedStream, Jsz, Varz, Volume, group_by_account
+from services.monitor.system.views import Accstatz, Connz, Healthz, Varz, Volume, group_by_account
 from services.monitor.web.responses import HttpResponse
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.problems.harm_checks import NodeReports
@@ -86,7 +87,7 @@ class Summary:
         groups.sort(key=lambda each: (each.has_quorum, not each.is_degraded, each.account, each.stream))
         return {
             "own": seen.local_name,
-            "cluster": varz.cluster.name if varz and varz.cluster else "",
+            "cluster": varz.cluster.name if varz else "",
             "now_ms": time.time_ns() // 1_000_000,
             "servers": _server_rows(seen, dict(zip(refs, health, strict=True)), groups),
             "nodes": _node_rows(seen, reports),
@@ -221,7 +222,7 @@ def _list_streams(pages: Mapping[ServerRef, Jsz]) -> list[_Stream]:
         for account in page.account_details or ():
             for detail in account.stream_detail or ():
                 name = StreamName(account.name, detail.name)
-                leader = server.name if not detail.cluster or detail.cluster.leader is None else detail.cluster.leader
+                leader = server.name if detail.cluster.leader is None else detail.cluster.leader
                 if name not in streams or leader == server.name:
                     streams[name] = _Stream(account.name, detail.name, leader, detail)
     return [streams[name] for name in sorted(streams)]

@@ -9,18 +9,21 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+import msgspec
 from starlette.requests import Request
 
+from services.monitor.metrics.times import InvalidTimeError
 from services.monitor.system.client import (
     ALL_SERVERS,
     LOCAL_TIMEOUT_S,
     NOT_FOUND,
     UNAVAILABLE,
+    WRONG_SHAPE,
     NoSuchServerError,
     ServerQueryClient,
     ServerReply,
 )
-from services.monitor.system.shapes import Shape
+from services.monitor.system.views import Accountz
 from services.monitor.web.endpoints import HTTP_REQUESTS
 from services.monitor.web.responses import HttpResponse, render_error
 
@@ -52,11 +55,12 @@ EXPORTER_VIEWS: Final = (
     "accountz",
     "jsz",
 )
-OPTIONAL_VIEWS: Final[Mapping[str, Mapping[str, Any]]] = {
+FLATTENED_VIEWS: Final = ("varz", "subsz", "routez")
+OPTIONAL_VIEWS: Final[Mapping[str, Mapping[str, Any] | None]] = {
     "healthz": {"status": "unavailable"},
-    "jsz": {},
-    "groupz": {},
-    "nodez": {},
+    "jsz": None,
+    "groupz": None,
+    "nodez": None,
 }
 """Fallbacks for responses that are unavailable while the JetStream role is down, or that nats-server does not provide."""
 _JETSTREAM_VIEWS: Final = ("jsz", "groupz")
@@ -109,29 +113,38 @@ class MetricsEndpoint:
         try:
             if names:
                 return await self._render_exporter_metrics(server, prefix)
-            views = await self._fetch_views(NATIVE_VIEWS, server, self._options)
+            use_openmetrics = "application/openmetrics-text" in request.headers.get("accept", "")
+            return await self._render_native_metrics(server, use_openmetrics=use_openmetrics)
         except NoSuchServerError as error:
             return render_error(str(error), status=NOT_FOUND)
         except ScrapeError as error:
             return render_error(str(error), status=UNAVAILABLE)
+        except (msgspec.ValidationError, InvalidTimeError) as error:
+            return render_error(f"{WRONG_SHAPE} ({error})", status=UNAVAILABLE)
+
+    async def _render_native_metrics(self, server: str, *, use_openmetrics: bool) -> HttpResponse:
+        pages = await self._fetch_views(NATIVE_VIEWS, server, self._options)
         from services.monitor.metrics import exposition, native
+        from services.monitor.metrics.views import NativeViews
 
         is_local = server in ("", self._servers.local.name, self._servers.local.id)
         processes, errors = (self._processes(), {"monitor": self._internal_errors}) if is_local else ((), {})
-        metrics = native.collect_metrics(views, processes, internal_errors=errors)
-        use_openmetrics = "application/openmetrics-text" in request.headers.get("accept", "")
+        metrics = native.collect_metrics(msgspec.convert(pages, NativeViews), processes, internal_errors=errors)
         return HttpResponse(200, *exposition.encode_metrics(metrics, use_openmetrics=use_openmetrics))
 
     async def _render_exporter_metrics(self, server: str, prefix: str) -> HttpResponse:
-        views = await self._fetch_views(EXPORTER_VIEWS, server, self._exporter_options)
-        account_names = views["accountz"].get("accounts", [])[:ACCOUNTS_MAX]
-        from services.monitor.metrics import exporter, exposition, shapes
+        pages = await self._fetch_views(EXPORTER_VIEWS, server, self._exporter_options)
+        from services.monitor.metrics import exporter, exposition
+        from services.monitor.metrics.views import ExporterViews
 
-        details = [
-            await self._query("accountz", server, {"account": name}, shapes.ACCOUNT_DETAIL) for name in account_names
-        ]
-        accounts = [reply.data["account_detail"] for reply in details if not reply.error]  # skip just-removed accounts
-        collector = exporter.ExporterMetrics(prefix=prefix, server_id=views["varz"]["server_id"])
+        views = msgspec.convert(pages | {"flattened": {name: pages[name] for name in FLATTENED_VIEWS}}, ExporterViews)
+        accounts = []
+        for name in views.accountz.accounts[:ACCOUNTS_MAX]:
+            reply = await self._query("accountz", server, {"account": name}, Accountz)
+            # An account may have been removed a moment ago.
+            if not reply.error and (detail := reply.read(Accountz).account_detail) is not None:
+                accounts.append(detail)
+        collector = exporter.ExporterMetrics(prefix=prefix, server_id=views.varz.server_id)
         # The exporter's metric names are not valid OpenMetrics.
         return HttpResponse(200, *exposition.encode_metrics(collector.collect(views, accounts), use_openmetrics=False))
 
@@ -145,18 +158,14 @@ class MetricsEndpoint:
         return views
 
     async def _fetch_view(self, name: str, server: str, options: Mapping[str, Any]) -> Any:
-        from services.monitor.metrics.shapes import VIEW_SHAPES
-
-        reply = await self._query(name, server, options, VIEW_SHAPES[name])
+        reply = await self._query(name, server, options, object)
         if reply.code == UNAVAILABLE and name in OPTIONAL_VIEWS:
             return OPTIONAL_VIEWS[name]
         if reply.error:
             raise ScrapeError(f"{name} of {reply.server.name}: {reply.error}")
-        return reply.data
+        return (reply.data or OPTIONAL_VIEWS[name]) if name in OPTIONAL_VIEWS else reply.data
 
-    async def _query(self, name: str, server: str, options: Mapping[str, Any], shape: Shape) -> ServerReply:
+    async def _query(self, name: str, server: str, options: Mapping[str, Any], kind: type) -> ServerReply:
         timeout_s = HEALTH_TIMEOUT_S if name == "healthz" else LOCAL_TIMEOUT_S
-        [reply] = await self._servers.query(
-            name.upper(), options, server=server, shape=shape, local_timeout_s=timeout_s
-        )
+        [reply] = await self._servers.query(name.upper(), options, server=server, kind=kind, local_timeout_s=timeout_s)
         return reply

@@ -5,15 +5,16 @@ Every replica is reported, with labels that identify the leader.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exposition import Row, gauge
-from services.monitor.metrics.shapes import parse_timestamp_s
+from services.monitor.metrics.times import parse_timestamp_s
+from services.monitor.system.jsz import AccountUsage, Cluster, HostedConsumer, HostedStream, Jsz
+from services.shared.system.jetstream_status import Source
 
-View = Mapping[str, Any]
 Labels = dict[str, str]
 
 _SERVER_FIELDS: Final = {
@@ -44,110 +45,109 @@ _POSITION_FIELDS: Final = {"delivered": "last_delivery_seconds", "ack_floor": "l
 class ExporterStreamMetrics:
     """JetStream metrics for one server. Every metric name starts with `prefix` and has a `server_id` label."""
 
-    def __init__(self, varz: View, jsz: View, *, prefix: str, server_id: str) -> None:
+    def __init__(self, jsz: Jsz, *, prefix: str, server_id: str, server_name: str) -> None:
         self._prefix = prefix
         self._jsz = jsz
-        self._server_name: str = varz["server_name"]
-        meta = jsz.get("meta_cluster", {})
+        self._server_name = server_name
+        meta = jsz.meta_cluster
         self._server_labels = {
             "server_id": server_id,
             "server_name": self._server_name,
-            "cluster": meta.get("name", ""),
-            "domain": jsz["config"].get("domain", ""),
-            "meta_leader": meta.get("leader", ""),
+            "cluster": meta.name,
+            "domain": jsz.config.domain,
+            "meta_leader": meta.leader or "",
             "is_meta_leader": self._is_leader_label(meta),
         }
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
         jsz = self._jsz
-        yield self._gauge("server_jetstream_disabled", [(self._server_labels, float(jsz.get("disabled", False)))])
+        yield self._gauge("server_jetstream_disabled", [(self._server_labels, float(jsz.disabled))])
         for name in ("max_memory", "max_storage"):
-            yield self._gauge(f"server_{name}", [(self._server_labels, jsz["config"][name])])
+            yield self._gauge(f"server_{name}", [(self._server_labels, getattr(jsz.config, name))])
         for name, key in _SERVER_FIELDS.items():
-            yield self._gauge(f"server_{name}", [(self._server_labels, jsz[key])])
-        accounts = [(self._account_labels(account), account) for account in jsz.get("account_details", ())]
+            yield self._gauge(f"server_{name}", [(self._server_labels, getattr(jsz, key))])
+        accounts = [(self._account_labels(account), account) for account in jsz.account_details or ()]
         for name, key in _ACCOUNT_FIELDS.items():
-            yield self._gauge(f"account_{name}", [(labels, account[key]) for labels, account in accounts])
+            yield self._gauge(f"account_{name}", [(labels, getattr(account, key)) for labels, account in accounts])
         streams = [
             (labels | self._stream_labels(stream), stream)
             for labels, account in accounts
-            for stream in account.get("stream_detail", ())
+            for stream in account.stream_detail or ()
         ]
         yield from self._streams(streams)
         yield from self._consumers(
             (labels | self._consumer_labels(consumer), consumer)
             for labels, stream in streams
-            for consumer in stream.get("consumer_detail", ())
+            for consumer in stream.consumer_detail or ()
         )
 
     def _gauge(self, name: str, rows: Iterable[Row]) -> Metric:
         return gauge(f"{self._prefix}_{name}", name, rows)
 
-    def _is_leader_label(self, cluster: View) -> str:
-        """Return "true" if this server is the leader or is not clustered, otherwise "false"."""
-        return "true" if cluster.get("leader", self._server_name) == self._server_name else "false"
+    def _is_leader_label(self, cluster: Cluster) -> str:
+        return "true" if cluster.is_led_by(self._server_name) else "false"
 
-    def _account_labels(self, account: View) -> Labels:
+    def _account_labels(self, account: AccountUsage) -> Labels:
         return self._server_labels | {
-            "account": account["name"],
-            "account_name": account["name"],
-            "account_id": account["id"],
+            "account": account.name,
+            "account_name": account.name,
+            "account_id": account.id,
         }
 
-    def _stream_labels(self, stream: View) -> Labels:
-        cluster = stream.get("cluster", {})
+    def _stream_labels(self, stream: HostedStream) -> Labels:
+        cluster = stream.cluster
         return {
-            "stream_name": stream["name"],
-            "stream_leader": cluster.get("leader", ""),
+            "stream_name": stream.name,
+            "stream_leader": cluster.leader or "",
             "is_stream_leader": self._is_leader_label(cluster),
-            "stream_raft_group": stream.get("stream_raft_group", ""),
+            "stream_raft_group": stream.stream_raft_group,
         }
 
-    def _consumer_labels(self, consumer: View) -> Labels:
-        cluster = consumer.get("cluster", {})
+    def _consumer_labels(self, consumer: HostedConsumer) -> Labels:
+        cluster = consumer.cluster
         return {
-            "consumer_name": consumer["name"],
-            "consumer_leader": cluster.get("leader", ""),
+            "consumer_name": consumer.name,
+            "consumer_leader": cluster.leader or "",
             "is_consumer_leader": self._is_leader_label(cluster),
-            "consumer_desc": consumer["config"].get("description", ""),
+            "consumer_desc": consumer.config.description,
         }
 
-    def _streams(self, streams: Iterable[tuple[Labels, View]]) -> Iterator[Metric]:
+    def _streams(self, streams: Iterable[tuple[Labels, HostedStream]]) -> Iterator[Metric]:
         rows = list(streams)
         for name, key in _STREAM_FIELDS.items():
-            yield self._gauge(f"stream_{name}", [(labels, stream["state"].get(key, 0)) for labels, stream in rows])
+            yield self._gauge(f"stream_{name}", [(labels, getattr(stream.state, key)) for labels, stream in rows])
         for name, key in _LIMITS.items():
-            yield self._gauge(f"stream_{name}", [(labels, stream["config"][key]) for labels, stream in rows])
+            yield self._gauge(f"stream_{name}", [(labels, getattr(stream.config, key)) for labels, stream in rows])
         for kind, sources in (
-            ("source", [(labels, source) for labels, stream in rows for source in stream.get("sources", ())]),
-            ("mirror", [(labels, stream["mirror"]) for labels, stream in rows if "mirror" in stream]),
+            ("source", [(labels, source) for labels, stream in rows for source in stream.sources]),
+            ("mirror", [(labels, stream.mirror) for labels, stream in rows if stream.mirror is not None]),
         ):
             labelled = [(labels | _source_labels(kind, source), source) for labels, source in sources]
-            yield self._gauge(f"stream_{kind}_lag", [(labels, source["lag"]) for labels, source in labelled])
-            active = [(labels, source["active"]) for labels, source in labelled]
+            yield self._gauge(f"stream_{kind}_lag", [(labels, source.lag) for labels, source in labelled])
+            active = [(labels, source.active) for labels, source in labelled]
             yield self._gauge(f"stream_{kind}_active_duration_ns", active)
 
-    def _consumers(self, consumers: Iterable[tuple[Labels, View]]) -> Iterator[Metric]:
+    def _consumers(self, consumers: Iterable[tuple[Labels, HostedConsumer]]) -> Iterator[Metric]:
         rows = list(consumers)
         for name in _CONSUMER_FIELDS:
-            yield self._gauge(f"consumer_{name}", [(labels, consumer[name]) for labels, consumer in rows])
+            yield self._gauge(f"consumer_{name}", [(labels, getattr(consumer, name)) for labels, consumer in rows])
         for position, age_metric in _POSITION_FIELDS.items():
+            positions = [(labels, consumer.ts, getattr(consumer, position)) for labels, consumer in rows]
             for key in ("consumer_seq", "stream_seq"):
-                sequences = [(labels, consumer[position][key]) for labels, consumer in rows]
+                sequences = [(labels, getattr(each, key)) for labels, _, each in positions]
                 yield self._gauge(f"consumer_{position}_{key}", sequences)
             ages = [
-                (labels, parse_timestamp_s(consumer["ts"]) - parse_timestamp_s(consumer[position]["last_active"]))
-                for labels, consumer in rows
-                if "last_active" in consumer[position]
+                (labels, parse_timestamp_s(now) - parse_timestamp_s(each.last_active))
+                for labels, now, each in positions
+                if each.last_active is not None
             ]
             yield self._gauge(f"consumer_{age_metric}", ages)
 
 
-def _source_labels(kind: str, source: View) -> Labels:
-    external = source.get("external") or {}
+def _source_labels(kind: str, source: Source) -> Labels:
     return {
-        f"{kind}_name": source["name"],
-        f"{kind}_api": external.get("api", ""),
-        f"{kind}_deliver": external.get("deliver", ""),
+        f"{kind}_name": source.name,
+        f"{kind}_api": source.external.api,
+        f"{kind}_deliver": source.external.deliver,
     }

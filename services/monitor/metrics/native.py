@@ -8,26 +8,23 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from operator import itemgetter
-from typing import Any, Final
+from typing import Final, NamedTuple
 
-import msgspec
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.cluster import collect_replication_metrics, collect_router_metrics
 from services.monitor.metrics.exposition import Row, counter, gauge
 from services.monitor.metrics.object_limit import CountedKind, ObjectLimit
 from services.monitor.metrics.problems import collect_problem_metrics
-from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s
 from services.monitor.metrics.streams import collect_stream_metrics
+from services.monitor.metrics.times import parse_rtt_s, parse_timestamp_s
+from services.monitor.metrics.views import NativeViews
+from services.monitor.system.views import Listener, Peer, Varz
 from services.shared.config.options.node import METRICS_OBJECTS_MAX
 from services.shared.linux.usage import RoleUsage
 from services.shared.problems.harm_checks import NodeReports, check_nodes
-from services.shared.system.reports import JetStreamReport, Process, RouterReport
+from services.shared.system.reports import Process
 from services.shared.telemetry.release import PRODUCT_VERSION
-
-View = Mapping[str, Any]
-Views = Mapping[str, View]
 
 _KINDS: Final = {"clients": "client", "routes": "route", "gateways": "gateway", "leafs": "leafnode"}
 _TRAFFIC: Final = (
@@ -37,25 +34,26 @@ _TRAFFIC: Final = (
     ("sent_bytes", "Message bytes sent", "out_bytes"),
 )
 """The traffic counters: metric name suffix, help text and JSON field."""
-_CERTIFICATES: Final = {
-    "cluster": "cluster",
-    "gateway": "gateway",
-    "leaf": "leafnodes",
-    "websocket": "websocket",
-    "mqtt": "mqtt",
-}
+
+
+class _Link(NamedTuple):
+    """A connection to another server."""
+
+    labels: dict[str, str]
+    peer: Peer
+    number: int
+    """It grows with each connection."""
 
 
 def collect_metrics(
-    views: Views, processes: Iterable[RoleUsage], *, internal_errors: Mapping[str, int]
+    views: NativeViews, processes: Iterable[RoleUsage], *, internal_errors: Mapping[str, int]
 ) -> list[Metric]:
-    """Return all metrics of a node. `views` holds the responses named in `NATIVE_VIEWS`.
+    """Return all metrics of a node.
 
     `internal_errors` has the counts, by role, that the router does not report.
     """
-    router = msgspec.convert(views["nodez"], RouterReport) if views.get("nodez") else None
-    jetstream = msgspec.convert(views["groupz"], JetStreamReport) if views.get("groupz") else None
-    node, now_s = NodeReports(views["varz"]["server_name"], router, jetstream), time.time()
+    router, jetstream = views.nodez, views.groupz
+    node, now_s = NodeReports(views.varz.server_name, router, jetstream), time.time()
     problems = list(check_nodes([node], now_s))
     limit = ObjectLimit((router and router.metrics_objects_max) or METRICS_OBJECTS_MAX, problems)
     metrics = [family for collect in _NODE_COLLECTORS for family in collect(views)]
@@ -88,57 +86,64 @@ def collect_metrics(
     return metrics
 
 
-def _collect_server(views: Views) -> Iterator[Metric]:
-    varz = views["varz"]
-    labels = {name: str(varz[name]) for name in ("server_id", "server_name")}
-    labels |= {"cluster": varz["cluster"].get("name", ""), "nats_version": varz["version"], "version": PRODUCT_VERSION}
+def _collect_server(views: NativeViews) -> Iterator[Metric]:
+    varz = views.varz
+    labels = {"server_id": varz.server_id, "server_name": varz.server_name}
+    labels |= {"cluster": varz.cluster.name, "nats_version": varz.version, "version": PRODUCT_VERSION}
     yield gauge("natsfleet_server_info", "Server identity and version; always 1.", [(labels, 1)])
-    is_healthy = float(views["healthz"]["status"] == "ok")
+    is_healthy = float(views.healthz.status == "ok")
     yield gauge("natsfleet_healthy", "1 if /healthz reports ok, otherwise 0.", is_healthy)
     for name, help_text, timestamp in (
-        ("start", "Unix time at which the node started.", varz["start"]),
-        ("config_load", "Unix time of the last configuration load.", varz["config_load_time"]),
+        ("start", "Unix time at which the node started.", varz.start),
+        ("config_load", "Unix time of the last configuration load.", varz.config_load_time),
     ):
         yield gauge(f"natsfleet_{name}_time_seconds", help_text, parse_timestamp_s(timestamp))
-    listeners = {"client": varz, **{name: varz[part] for part, name in _CERTIFICATES.items()}}
+    listeners: dict[str, Varz | Listener] = {
+        "client": varz,
+        "cluster": varz.cluster,
+        "gateway": varz.gateway,
+        "leafnodes": varz.leaf,
+        "websocket": varz.websocket,
+        "mqtt": varz.mqtt,
+    }
     yield gauge(
         "natsfleet_certificate_end_time_seconds",
         "Unix time at which a listener's certificate expires.",
         [
-            ({"listener": name}, parse_timestamp_s(part["tls_cert_not_after"]))
+            ({"listener": name}, parse_timestamp_s(part.tls_cert_not_after))
             for name, part in listeners.items()
-            if "tls_cert_not_after" in part
+            if part.tls_cert_not_after is not None
         ],
     )
     yield counter(
         "natsfleet_http_requests_total",
         "Requests to the monitoring port.",
-        [({"path": path}, count) for path, count in varz["http_req_stats"].items()],
+        [({"path": path}, count) for path, count in varz.http_req_stats.items()],
     )
 
 
-def _collect_clients(views: Views) -> Iterator[Metric]:
-    varz = views["varz"]
-    yield gauge("natsfleet_connections", "Current client connections.", varz["connections"])
-    yield gauge("natsfleet_connections_max", "The max_connections limit.", varz["max_connections"])
-    yield gauge("natsfleet_subscriptions", "Subscriptions in all accounts.", varz["subscriptions"])
-    yield gauge("natsfleet_route_servers", "Cluster peers with a route to this server.", varz["remotes"])
-    yield counter("natsfleet_connections_opened_total", "Client connections accepted.", varz["total_connections"])
+def _collect_clients(views: NativeViews) -> Iterator[Metric]:
+    varz = views.varz
+    yield gauge("natsfleet_connections", "Current client connections.", varz.connections)
+    yield gauge("natsfleet_connections_max", "The max_connections limit.", varz.max_connections)
+    yield gauge("natsfleet_subscriptions", "Subscriptions in all accounts.", varz.subscriptions)
+    yield gauge("natsfleet_route_servers", "Cluster peers with a route to this server.", varz.remotes)
+    yield counter("natsfleet_connections_opened_total", "Client connections accepted.", varz.total_connections)
     for name, help_text, key in _TRAFFIC:
-        client_total = varz[key.replace("_", "_client_")]
-        rows: list[Row] = [({"peer": "client"}, client_total), ({"peer": "server"}, varz[key] - client_total)]
+        client_total = getattr(varz, key.replace("_", "_client_"))
+        rows: list[Row] = [({"peer": "client"}, client_total), ({"peer": "server"}, getattr(varz, key) - client_total)]
         yield counter(f"natsfleet_{name}_total", f"{help_text}, by peer: client or server.", rows)
     for name, help_text in (
         ("slow_consumer", "Slow consumers, by kind: client, route, gateway or leafnode."),
         ("stale_connection", "Connections closed after unanswered pings."),
     ):
-        stats = varz[f"{name}_stats"]
-        rows = [({"kind": kind}, stats[kinds]) for kinds, kind in _KINDS.items()]
+        stats = getattr(varz, f"{name}_stats")
+        rows = [({"kind": kind}, getattr(stats, kinds)) for kinds, kind in _KINDS.items()]
         yield counter(f"natsfleet_{name}s_total", help_text, rows)
 
 
-def _collect_engine(views: Views) -> Iterator[Metric]:
-    engine = views["expvarz"].get("engine")
+def _collect_engine(views: NativeViews) -> Iterator[Metric]:
+    engine = views.expvarz.engine
     if engine is None:
         return  # not a natsfleet server
     for name, help_text, key in (
@@ -147,110 +152,99 @@ def _collect_engine(views: Views) -> Iterator[Metric]:
         ("publisher_stalls", "Times a publisher was stalled by a nearly full subscriber buffer.", "stalled"),
         ("events_dropped", "Engine events dropped because the control plane fell behind.", "dropped_events"),
     ):
-        yield counter(f"natsfleet_engine_{name}_total", help_text, engine[key])
+        yield counter(f"natsfleet_engine_{name}_total", help_text, getattr(engine, key))
     for name, help_text, key in (
         ("events_waiting", "Engine events queued for the control plane.", "waiting_events"),
         ("held_output_bytes", "Memory in outbound buffers, which pending_bytes_max limits.", "stuck_bytes"),
     ):
-        yield gauge(f"natsfleet_engine_{name}", help_text, engine[key])
+        yield gauge(f"natsfleet_engine_{name}", help_text, getattr(engine, key))
 
 
-def _collect_mqtt(views: Views) -> Iterator[Metric]:
-    mqtt = views["expvarz"].get("mqtt")
-    if mqtt is None or not views["varz"].get("mqtt"):
+def _collect_mqtt(views: NativeViews) -> Iterator[Metric]:
+    mqtt = views.expvarz.mqtt
+    if mqtt is None or not views.varz.mqtt.port:
         return
-    yield gauge("natsfleet_mqtt_connections", "Current MQTT connections.", mqtt["connections"])
-    received: list[Row] = [({"qos": qos}, mqtt[f"received_qos{qos}"]) for qos in "012"]
+    yield gauge("natsfleet_mqtt_connections", "Current MQTT connections.", mqtt.connections)
+    received: list[Row] = [({"qos": qos}, getattr(mqtt, f"received_qos{qos}")) for qos in "012"]
     yield counter("natsfleet_mqtt_received_messages_total", "MQTT messages received, by QoS.", received)
     for name, help_text in (
         ("store_failures", "MQTT messages that JetStream rejected, and connections closed because it failed."),
         ("protocol_errors", "MQTT connections closed for an invalid packet."),
     ):
-        yield counter(f"natsfleet_mqtt_{name}_total", help_text, mqtt[name])
+        yield counter(f"natsfleet_mqtt_{name}_total", help_text, getattr(mqtt, name))
 
 
-def _collect_accounts(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
-    labelled = [({"account": row["name"], "account_id": row["acc"]}, row) for row in views["accstatz"]["account_statz"]]
+def _collect_accounts(views: NativeViews, limit: ObjectLimit) -> Iterator[Metric]:
+    labelled = [({"account": row.name, "account_id": row.acc}, row) for row in views.accstatz.account_statz or ()]
     rows = limit.select(labelled, lambda row: limit.has_problem(row[0]), kind="account").kept
     for name, help_text, key in (
         ("connections", "Current client connections in an account.", "conns"),
         ("leafnode_connections", "Current leafnode connections in an account.", "leafnodes"),
         ("subscriptions", "Subscriptions in an account.", "num_subscriptions"),
     ):
-        yield gauge(f"natsfleet_account_{name}", help_text, [(labels, row[key]) for labels, row in rows])
+        yield gauge(f"natsfleet_account_{name}", help_text, [(labels, getattr(row, key)) for labels, row in rows])
     for name, help_text, _ in _TRAFFIC:
         direction, unit = name.split("_")
-        samples = [(labels, row[direction]["msgs" if unit == "messages" else unit]) for labels, row in rows]
+        samples = [
+            (labels, getattr(getattr(row, direction), "msgs" if unit == "messages" else unit)) for labels, row in rows
+        ]
         yield counter(f"natsfleet_account_{name}_total", f"{help_text} in an account.", samples)
-    slow = [(labels, row["slow_consumers"]) for labels, row in rows]
+    slow = [(labels, row.slow_consumers) for labels, row in rows]
     yield counter("natsfleet_account_slow_consumers_total", "Slow consumers in an account.", slow)
-    waits = [(labels, row.get("rate_wait_ns", 0) / 1e9) for labels, row in rows]
+    waits = [(labels, row.rate_wait_ns / 1e9) for labels, row in rows]
     help_text = "Time that an account's connections have waited for rate limits; its rate is how many wait on average."
     yield counter("natsfleet_account_rate_limit_wait_seconds_total", help_text, waits)
 
 
-def _collect_routes(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
-    rows = _oldest(views["routez"]["routes"], "rid", limit, "route")
-    labelled = [
-        ({"remote": row["remote_name"], "account": row.get("account", ""), "cid": str(row["rid"])}, row) for row in rows
+def _collect_routes(views: NativeViews, limit: ObjectLimit) -> Iterator[Metric]:
+    links = [
+        _Link({"remote": each.remote_name, "account": each.account}, each, each.rid) for each in views.routez.routes
     ]
-    yield from _collect_connections("route", "a route", labelled, pending_key="pending_size")
+    yield from _collect_connections("route", "a route", links, limit, pending_key="pending_size")
 
 
-def _collect_gateways(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
-    rows = _oldest(_gateway_rows(views["gatewayz"]), "cid", limit, "gateway")
-    labelled = [({"remote": row["remote"], "direction": row["direction"], "cid": str(row["cid"])}, row) for row in rows]
-    yield from _collect_connections("gateway", "a gateway connection", labelled, pending_key="pending_bytes")
-
-
-def _gateway_rows(gatewayz: View) -> list[dict[str, Any]]:
-    """Return every gateway connection with its direction and remote cluster."""
-    outbound = [("outbound", name, gateway) for name, gateway in gatewayz["outbound_gateways"].items()]
-    inbound = [
-        ("inbound", name, gateway) for name, gateways in gatewayz["inbound_gateways"].items() for gateway in gateways
+def _collect_gateways(views: NativeViews, limit: ObjectLimit) -> Iterator[Metric]:
+    links = [
+        _Link({"remote": name, "direction": direction}, gateway.connection, gateway.connection.cid)
+        for name, direction, gateway in views.gatewayz.list_gateways()
+        if gateway.connection is not None
     ]
-    return [
-        {**gateway["connection"], "remote": name, "direction": direction}
-        for direction, name, gateway in outbound + inbound
-        if "connection" in gateway
-    ]
+    yield from _collect_connections("gateway", "a gateway connection", links, limit, pending_key="pending_bytes")
 
 
-def _collect_leafnodes(views: Views, limit: ObjectLimit) -> Iterator[Metric]:
-    rows = _oldest(views["leafz"]["leafs"], "id", limit, "leafnode")
-    labelled = [({"remote": row["name"], "account": row["account"], "cid": str(row["id"])}, row) for row in rows]
-    yield from _collect_connections("leafnode", "a leafnode connection", labelled, pending_key="")
+def _collect_leafnodes(views: NativeViews, limit: ObjectLimit) -> Iterator[Metric]:
+    leafnodes = views.leafz.leafs or ()
+    links = [_Link({"remote": each.name, "account": each.account}, each, each.id) for each in leafnodes]
+    yield from _collect_connections("leafnode", "a leafnode connection", links, limit, pending_key="")
     # Not limited, because a leafnode without a row would count as missing.
-    inbound = {(row["name"], row["account"]) for row in views["leafz"]["leafs"] if not row.get("is_spoke")}
+    inbound = {(each.name, each.account) for each in leafnodes if not each.is_spoke}
     connected = [({"remote": name, "account": account}, 1) for name, account in sorted(inbound)]
     yield gauge("natsfleet_leafnode_connected", "1 for each leafnode connected to this hub.", connected)
 
 
 def _collect_connections(
-    kind: str, description: str, rows: Sequence[tuple[dict[str, str], View]], *, pending_key: str
+    kind: CountedKind, description: str, links: Iterable[_Link], limit: ObjectLimit, *, pending_key: str
 ) -> Iterator[Metric]:
     """Yield metrics for server-to-server connections.
 
-    `pending_key` is the JSON field for pending output, if there is one.
+    `pending_key` is the field for pending output, if there is one.
     """
+    # The oldest are kept, so that the selection is stable between scrapes.
+    kept = limit.select(sorted(links, key=lambda link: link.number), kind=kind).kept
+    rows = [(link.labels | {"cid": str(link.number)}, link.peer) for link in kept]
     for name, help_text, key in _TRAFFIC:
-        samples = [(labels, row[key]) for labels, row in rows]
+        samples = [(labels, getattr(row, key)) for labels, row in rows]
         yield counter(f"natsfleet_{kind}_{name}_total", f"{help_text} over {description}.", samples)
     gauges = [("subscriptions", f"Remote subscriptions on {description}.", "subscriptions")]
     if pending_key:
         gauges.append(("pending_bytes", f"Bytes waiting to be sent on {description}.", pending_key))
     for name, help_text, key in gauges:
-        yield gauge(f"natsfleet_{kind}_{name}", help_text, [(labels, row[key]) for labels, row in rows])
+        yield gauge(f"natsfleet_{kind}_{name}", help_text, [(labels, getattr(row, key)) for labels, row in rows])
     yield gauge(
         f"natsfleet_{kind}_round_trip_seconds",
         f"Last measured round-trip time of {description}.",
-        [(labels, parse_rtt_s(row["rtt"])) for labels, row in rows if "rtt" in row],
+        [(labels, parse_rtt_s(row.rtt)) for labels, row in rows if row.rtt],
     )
-
-
-def _oldest(rows: Iterable[View], id_key: str, limit: ObjectLimit, kind: CountedKind) -> list[View]:
-    """Return the oldest rows, so that the selection is stable between scrapes."""
-    return limit.select(sorted(rows, key=itemgetter(id_key)), kind=kind).kept
 
 
 def _collect_processes(processes: Sequence[RoleUsage | Process]) -> Iterator[Metric]:

@@ -9,14 +9,14 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
-from msgspec import UNSET, Struct, convert
+from msgspec import UNSET, Struct, ValidationError, convert
 from msgspec.structs import replace
 
 from services.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler, repeat_once
 from services.monitor.system.raw_json import join_object, split_object
-from services.monitor.system.shapes import Shape, instance_of
+from services.monitor.system.views import ERROR_STATUSES
 from services.shared.process.role_plan import Identity
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.system.jetstream_status import STREAM_ENDPOINTS
@@ -39,8 +39,10 @@ _BROADCAST_ONLY_SUBJECTS: Final = {ACCOUNT_STATISTICS: "$SYS.REQ.ACCOUNT.PING.ST
 NOT_FOUND: Final = 404
 BAD_GATEWAY: Final = 502
 UNAVAILABLE: Final = 503
-ERROR_STATUSES: Final = range(400, 600)
 WRONG_SHAPE: Final = "malformed reply: a field is missing or has an invalid value"
+_NUMBER_MAX: Final = 1 << 64
+
+T = TypeVar("T")
 
 
 class Link(Protocol):
@@ -73,8 +75,8 @@ class KnownServers(Struct, frozen=True):
 class ServerReply(Struct, frozen=True, kw_only=True):
     """A server's reply: undecoded JSON, or an `error` with its `code`.
 
-    The code is 503 if the server did not respond, and 502 if its reply is malformed. `checked` is the decoded JSON if
-    the query had a shape.
+    The code is 503 if the server did not respond, and 502 if its reply is malformed. If the query named a type, `checked`
+    is the decoded JSON and `view` is that as the type.
     """
 
     server: ServerRef
@@ -82,11 +84,17 @@ class ServerReply(Struct, frozen=True, kw_only=True):
     error: str = ""
     code: int = 0
     checked: object = UNSET
+    view: object = None
 
     @property
     def data(self) -> Any:
         """The decoded JSON. Most replies are forwarded without decoding."""
         return parse_json(self.raw_json, bytes_max=BULK_BYTES_MAX) if self.checked is UNSET else self.checked
+
+    def read(self, kind: type[T]) -> T:
+        """Return the data of a reply without an error, as the type that its query has named."""
+        assert isinstance(self.view, kind)
+        return self.view
 
 
 class _Error(Struct, frozen=True):
@@ -118,38 +126,39 @@ class ServerQueryClient:
         options: Mapping[str, Any] | None = None,
         *,
         server: str = "",
-        shape: Shape | None = None,
+        kind: type | None = None,
         local_timeout_s: float = LOCAL_TIMEOUT_S,
     ) -> list[ServerReply]:
         """Send a system request such as VARZ or CONNZ with the given options.
 
         `server` is a name, an ID, or `*` for all servers, and defaults to the local router. The local reply comes
         first, then the others by name. Raises only NoSuchServerError: a server that does not respond yields a reply
-        with an error, and so does one whose data lacks the `shape`. A caller that reads the data must give one.
+        with an error, and so does one whose data is not of the type `kind`. A caller that reads the data must name one,
+        because any server or system account user can send a reply.
         """
         body = {name: value for name, value in (options or {}).items() if value}
         if server in ("", self.local.id, self.local.name):
-            return [await self.query_one(request_name, body, self.local, shape, local_timeout_s=local_timeout_s)]
+            return [await self.query_one(request_name, body, self.local, kind, local_timeout_s=local_timeout_s)]
         servers = await self.list_servers()
         if server == ALL_SERVERS:
-            return await self._query_all(request_name, body, servers, shape)
+            return await self._query_all(request_name, body, servers, kind)
         matches = [target for target in servers if server in (target.name, target.id)]
         if not matches:
             names = ", ".join(target.name for target in servers)
             raise NoSuchServerError(f"Unknown server {server}; known servers: {names}")
-        return [await self.query_one(request_name, body, matches[0], shape)]
+        return [await self.query_one(request_name, body, matches[0], kind)]
 
     async def list_servers(self) -> list[ServerRef]:
         """Return all servers, or only the local one if the router does not respond."""
-        reply = await self.query_one("SERVERZ", {}, self.local, instance_of(KnownServers))
-        return convert(reply.data or {}, KnownServers).with_local(self.local)
+        reply = await self.query_one("SERVERZ", {}, self.local, KnownServers)
+        return (KnownServers() if reply.error else reply.read(KnownServers)).with_local(self.local)
 
     async def query_one(
         self,
         request_name: str,
         body: Mapping[str, Any],
         target: ServerRef,
-        shape: Shape | None = None,
+        kind: type | None = None,
         *,
         local_timeout_s: float = LOCAL_TIMEOUT_S,
     ) -> ServerReply:
@@ -157,7 +166,7 @@ class ServerQueryClient:
         if request_name in _BROADCAST_ONLY_SUBJECTS:
             return (
                 await self._query_all(
-                    request_name, {**body, "server_name": target.name, "exact_match": True}, [target], shape
+                    request_name, {**body, "server_name": target.name, "exact_match": True}, [target], kind
                 )
             )[0]
         if not is_valid_literal_subject(target.id):  # the ID comes from another server's message
@@ -173,17 +182,17 @@ class ServerQueryClient:
             is_jetstream_down = isinstance(error, NoRespondersError) and request_name in STREAM_ENDPOINTS
             reason = "JetStream is not available" if is_jetstream_down else str(error)
             return ServerReply(server=target, error=reason, code=UNAVAILABLE)
-        return parse_reply(payload, target, shape)
+        return parse_reply(payload, target, kind)
 
     async def _query_all(
-        self, request_name: str, body: Mapping[str, Any], servers: list[ServerRef], shape: Shape | None
+        self, request_name: str, body: Mapping[str, Any], servers: list[ServerRef], kind: type | None
     ) -> list[ServerReply]:
         expected = {target.id: target for target in servers}
         replies: dict[str, ServerReply] = {}
 
         def on_reply(payload: bytes) -> bool:
             if (target := expected.get(_find_sender(payload))) is not None:
-                replies[target.id] = parse_reply(payload, target, shape)
+                replies[target.id] = parse_reply(payload, target, kind)
             return len(replies) == len(expected)
 
         failure = f"no response within {REMOTE_TIMEOUT_S:g} s"
@@ -207,17 +216,32 @@ def _find_sender(payload: bytes) -> str:
     return (sender.server or sender).id
 
 
-def parse_reply(payload: bytes, target: ServerRef, shape: Shape | None) -> ServerReply:
-    """Parse a reply. If it is malformed or its data lacks the shape, return an error instead."""
+def parse_reply(payload: bytes, target: ServerRef, kind: type | None) -> ServerReply:
+    """Parse a reply. If it is malformed or its data is not of the type `kind`, return an error instead."""
     try:
         reply = _unwrap(split_object(payload), target)
-        if shape is None or reply.error:
+        if kind is None or reply.error:
             return reply
-        if shape(data := reply.data):
-            return replace(reply, checked=data)
+        data = reply.data
+        _check_numbers(data)
+        return replace(reply, checked=data, view=convert(data, kind))
+    except ValidationError:
         return ServerReply(server=target, error=WRONG_SHAPE, code=BAD_GATEWAY)
     except InvalidJsonError as error:
         return ServerReply(server=target, error=f"malformed reply: {error}", code=BAD_GATEWAY)
+
+
+def _check_numbers(data: object) -> None:
+    """Raise ValidationError unless all numbers are small enough for their sums to convert to a float."""
+    waiting = [data]
+    while waiting:
+        value = waiting.pop()
+        if isinstance(value, dict):
+            waiting.extend(value.values())
+        elif isinstance(value, list):
+            waiting.extend(value)
+        elif isinstance(value, (int, float)) and abs(value) > _NUMBER_MAX:
+            raise ValidationError("a number is too large")
 
 
 def _unwrap(message: Mapping[str, bytes], target: ServerRef) -> ServerReply:

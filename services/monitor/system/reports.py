@@ -6,17 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
-import msgspec
-
-from services.monitor.system.client import (
-    ACCOUNT_STATISTICS,
-    BAD_GATEWAY,
-    WRONG_SHAPE,
-    ServerQueryClient,
-    ServerRef,
-    ServerReply,
-)
-from services.monitor.system.shapes import bounded
+from services.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef, ServerReply
 from services.monitor.system.views import Accstatz, Statistics
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.system.reports import JetStreamReport, RouterReport
@@ -28,11 +18,8 @@ async def fetch_or_error(
     servers: ServerQueryClient, server: ServerRef, request_name: str, options: Mapping[str, object], kind: type[T]
 ) -> T | ServerReply:
     """Return a server's response, or a reply with an error if it sends none that is a `kind`."""
-    reply = await servers.query_one(request_name, options, server, bounded)
-    try:
-        return reply if reply.error else msgspec.convert(reply.data, kind)
-    except msgspec.ValidationError:
-        return ServerReply(server=server, error=WRONG_SHAPE, code=BAD_GATEWAY)
+    reply = await servers.query_one(request_name, options, server, kind)
+    return reply if reply.error else reply.read(kind)
 
 
 async def fetch(

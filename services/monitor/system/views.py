@@ -1,14 +1,18 @@
-"""The parts of nats-server's monitoring responses that the console reads."""
+"""The parts of nats-server's monitoring responses that the monitor reads, with one type for all readers of each.
+
+Fields that are not named here may have any value, so that the replies of nats-server and of other releases pass.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.system.jetstream_status import Source
 from services.shared.system.reports import Rates
-from services.shared.wire.jetstream_values import SequencePair
+
+ERROR_STATUSES: Final = range(400, 600)
 
 
 class Volume(Struct, frozen=True):
@@ -31,81 +35,90 @@ class StorageUsage(Struct, frozen=True):
     storage: int = 0
 
 
-class StorageLimits(Struct, frozen=True):
-    max_memory: int = 0
-    max_storage: int = 0
+class Listener(Struct, frozen=True):
+    """A block of `VARZ` for one kind of connection. It is empty if that is not configured."""
 
-
-class Cluster(Struct, frozen=True):
     name: str = ""
-    leader: str | None = None
+    port: int = 0
+    tls_cert_not_after: str | None = None
+
+
+class CountsByKind(Struct, frozen=True):
+    clients: int
+    routes: int
+    gateways: int
+    leafs: int
 
 
 class Varz(Struct, frozen=True):
-    cluster: Cluster | None = None
+    server_id: str
+    server_name: str
+    version: str
+    start: str
+    config_load_time: str
+    cluster: Listener
+    gateway: Listener
+    leaf: Listener
+    websocket: Listener
+    mqtt: Listener
+    slow_consumer_stats: CountsByKind
+    stale_connection_stats: CountsByKind
+    in_msgs: int
+    out_msgs: int
+    in_bytes: int
+    out_bytes: int
+    in_client_msgs: int
+    out_client_msgs: int
+    in_client_bytes: int
+    out_client_bytes: int
+    subscriptions: int
+    connections: int
+    max_connections: int
+    total_connections: int
+    remotes: int
+    http_req_stats: dict[str, int]
+    tls_cert_not_after: str | None = None
 
 
 class Healthz(Struct, frozen=True):
     status: str = "unknown"
     error: str = ""
+    status_code: int = 200
+
+    def __post_init__(self) -> None:
+        if self.status_code != 200 and self.status_code not in ERROR_STATUSES:
+            raise ValueError("status_code is neither 200 nor an error")
 
 
-class Origins(Struct, frozen=True, kw_only=True):
-    """The mirror or the sources of a stream in `JSZ`."""
-
-    sources: list[Source] = []
-    mirror: Source | None = None
-
-    def list_origins(self) -> list[Source]:
-        """Return one entry per origin stream. Of an origin with several filters, return the least healthy entry."""
-        ranked = sorted(filter(None, [self.mirror, *self.sources]), key=lambda source: (source.problem, source.lag))
-        return list({(source.name, source.external): source for source in ranked}.values())
+class Profilez(Struct, frozen=True):
+    profile: bytes | None
+    error: str
 
 
-class HostedConsumer(Struct, frozen=True):
-    name: str
-    num_pending: int
-    num_ack_pending: int
-    num_redelivered: int
-    delivered: SequencePair
+class EngineCounters(Struct, frozen=True):
+    punts: int
+    flush_stalls: int
+    stalled: int
+    dropped_events: int
+    waiting_events: int
+    stuck_bytes: int
 
 
-class HostedState(Struct, frozen=True):
-    messages: int
-    bytes: int
-    last_seq: int
-    consumer_count: int
+class MqttCounters(Struct, frozen=True):
+    connections: int
+    store_failures: int
+    protocol_errors: int
+    received_qos0: int
+    received_qos1: int
+    received_qos2: int
 
 
-class HostedStream(Origins, frozen=True):
-    """A server's replica of a stream in `JSZ`."""
+class Expvarz(Struct, frozen=True):
+    """Only natsfleet has the counters."""
 
-    name: str
-    state: HostedState
-    cluster: Cluster | None = None
-    consumer_detail: list[HostedConsumer] | None = None
-
-
-class AccountUsage(Struct, frozen=True):
-    """What an account stores on one server. The reserved sizes are its limits."""
-
-    id: str
-    name: str = ""
-    memory: int = 0
-    storage: int = 0
-    reserved_memory: int = 0
-    reserved_storage: int = 0
-    stream_detail: list[HostedStream] | None = None
-
-
-class Jsz(Struct, frozen=True):
-    disabled: bool = False
-    consumers: int = 0
-    config: StorageLimits = StorageLimits()
-    memory: int = 0
-    storage: int = 0
-    reserved_storage: int = 0
-    account_details: list[AccountUsage] | None = None
+    cmdline: list[str] = []
+    engine: EngineCounters | None = None
+    mqtt: MqttCounters | None = None
 
 
 class JetStreamUsage(Struct, frozen=True):
@@ -190,6 +203,8 @@ class Connection(Peer, frozen=True, kw_only=True):
     tls_version: str = ""
     start: str = ""
     last_activity: str = ""
+    uptime: str = ""
+    idle: str = ""
     stop: str = ""
     reason: str = ""
     pending_bytes: int = 0
@@ -204,7 +219,21 @@ class Connection(Peer, frozen=True, kw_only=True):
 
 class Connz(Struct, frozen=True):
     total: int = 0
+    num_connections: int = 0
+    offset: int = 0
+    limit: int = 0
     connections: list[Connection] | None = None
+
+
+class Route(Peer, frozen=True, kw_only=True):
+    rid: int
+    remote_name: str
+    pending_size: int
+    account: str = ""
+
+
+class Routez(Struct, frozen=True):
+    routes: list[Route]
 
 
 class Leafnode(Peer, frozen=True, kw_only=True):
@@ -218,22 +247,39 @@ class Leafnode(Peer, frozen=True, kw_only=True):
 
 
 class Leafz(Struct, frozen=True):
+    leafnodes: int = 0
     leafs: list[Leafnode] | None = None
 
 
 class Gateway(Struct, frozen=True):
+    configured: bool = False
     connection: Connection | None = None
 
 
+class RemoteGateway(NamedTuple):
+    name: str
+    direction: str
+    gateway: Gateway
+
+
 class Gatewayz(Struct, frozen=True):
+    name: str = ""
     outbound_gateways: dict[str, Gateway] | None = None
     inbound_gateways: dict[str, list[Gateway]] | None = None
+
+    def list_gateways(self) -> list[RemoteGateway]:
+        """Return the outbound gateways, and then the inbound ones."""
+        found = [RemoteGateway(name, "outbound", each) for name, each in (self.outbound_gateways or {}).items()]
+        for name, gateways in (self.inbound_gateways or {}).items():
+            found += [RemoteGateway(name, "inbound", each) for each in gateways]
+        return found
 
 
 class AccountStatistics(Struct, frozen=True):
     acc: str
     name: str = ""
     conns: int = 0
+    total_conns: int = 0
     leafnodes: int = 0
     num_subscriptions: int = 0
     slow_consumers: int = 0
@@ -244,6 +290,45 @@ class AccountStatistics(Struct, frozen=True):
 
 class Accstatz(Struct, frozen=True):
     account_statz: list[AccountStatistics] | None = None
+
+
+class JwtLimits(Struct, frozen=True):
+    subs: int = 0
+    data: int = 0
+    payload: int = 0
+    imports: int = 0
+    exports: int = 0
+    wildcards: bool = False
+    conn: int = 0
+    leaf: int = 0
+
+
+class NatsClaims(Struct, frozen=True):
+    limits: JwtLimits = JwtLimits()
+
+
+class DecodedJwt(Struct, frozen=True):
+    nats: NatsClaims = NatsClaims()
+
+
+class AccountDetail(Struct, frozen=True):
+    account_name: str
+    client_connections: int
+    leafnode_connections: int
+    subscriptions: int
+    is_system: bool = False
+    expired: bool = False
+    complete: bool = False
+    jetstream_enabled: bool = False
+    name_tag: str = ""
+    decoded_jwt: DecodedJwt = DecodedJwt()
+
+
+class Accountz(Struct, frozen=True):
+    """It has the `account_detail` if the request named an account."""
+
+    accounts: list[str] = []
+    account_detail: AccountDetail | None = None
 
 
 def group_by_account(pages: Iterable[Accstatz]) -> dict[str, list[AccountStatistics]]:

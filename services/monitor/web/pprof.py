@@ -7,7 +7,6 @@ The paths match nats-server's, and unsupported profiles return 404. The router c
 from __future__ import annotations
 
 import json
-from base64 import b64decode
 from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import quote
@@ -17,11 +16,10 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from services.monitor.system.client import BAD_GATEWAY, Link, ServerRef, parse_reply
+from services.monitor.system.client import BAD_GATEWAY, Link, ServerRef, ServerReply, parse_reply
 from services.monitor.system.link import LinkLostError, LinkTimeoutError
-from services.monitor.system.shapes import Shape, list_of, record, text
+from services.monitor.system.views import Expvarz, Profilez
 from services.monitor.web.query import QueryError, parse_int
-from services.monitor.web.responses import PROFILE
 
 DEFAULT_CPU_SECONDS: Final = 30
 """CPU profile duration if the `seconds` parameter is missing or invalid."""
@@ -37,7 +35,6 @@ PROFILES: Final = (
     ("cmdline", "the server's command line"),
 )
 _NO_PROFILE: Final = "not found"
-_VARIABLES: Final = record({"cmdline": list_of(text)})
 
 
 class ReplyError(Exception):
@@ -75,10 +72,12 @@ class PprofSite:
         )
 
     async def _cmdline(self, request: Request) -> Response:
-        return PlainTextResponse("\0".join((await self._query("EXPVARZ", {}, _VARIABLES))["cmdline"]))
+        reply = await self._query("EXPVARZ", {}, Expvarz)
+        return PlainTextResponse("\0".join(reply.read(Expvarz).cmdline))
 
     async def _variables(self, request: Request) -> Response:
-        return JSONResponse(await self._query("EXPVARZ", {}, _VARIABLES))
+        reply = await self._query("EXPVARZ", {}, Expvarz)
+        return JSONResponse(reply.data)
 
     async def _profile(self, request: Request) -> Response:
         name = request.path_params["name"]
@@ -89,27 +88,25 @@ class PprofSite:
             seconds, debug = 0, 0
         seconds = seconds if seconds > 0 else DEFAULT_CPU_SECONDS * is_cpu
         options = {"name": "cpu" if is_cpu else name, "debug": debug, "duration": seconds * 1_000_000_000}
-        result = await self._query("PROFILEZ", options, PROFILE, seconds=seconds)
-        if result["error"]:
-            if result["error"].endswith(_NO_PROFILE):
+        reply = await self._query("PROFILEZ", options, Profilez, seconds=seconds)
+        result = reply.read(Profilez)
+        if result.error:
+            if result.error.endswith(_NO_PROFILE):
                 return PlainTextResponse("Unknown profile\n", status_code=404)
-            return PlainTextResponse(f"{result['error']}\n", status_code=500)
-        content = b64decode(result["profile"] or b"")
+            return PlainTextResponse(f"{result.error}\n", status_code=500)
+        content = result.profile or b""
         if debug:
             return PlainTextResponse(content)
         headers = {"Content-Disposition": f'attachment; filename="{quote(name)}"', "X-Content-Type-Options": "nosniff"}
         return Response(content, media_type="application/octet-stream", headers=headers)
 
-    async def _query(
-        self, request_name: str, options: dict[str, Any], shape: Shape, *, seconds: int = 0
-    ) -> dict[str, Any]:
+    async def _query(self, request_name: str, options: dict[str, Any], kind: type, *, seconds: int = 0) -> ServerReply:
         subject = f"$SYS.REQ.SERVER.{self._server_id()}.{request_name}"
         payload = await self._link.request(subject, json.dumps(options).encode(), timeout_s=seconds + REPLY_TIMEOUT_S)
-        reply = parse_reply(payload, ServerRef(self._server_id(), ""), shape)
+        reply = parse_reply(payload, ServerRef(self._server_id(), ""), kind)
         if reply.error:
             raise ReplyError(reply.error)
-        data: dict[str, Any] = reply.data
-        return data
+        return reply
 
 
 async def _handle_bad_reply(request: Request, error: Exception) -> Response:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, Final
@@ -11,9 +10,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct, field
 
-from services.monitor.system import shapes
-from services.monitor.system.client import ERROR_STATUSES, NOT_FOUND, UNAVAILABLE, ServerReply
+from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerReply
 from services.monitor.system.raw_json import indent_json, join_object
+from services.monitor.system.views import Healthz, Profilez
 from services.shared.wire.json_text import encode_json
 
 _CALLBACK: Final = re.compile(r"[A-Za-z_$][\w$.\[\]]{0,127}", re.ASCII)
@@ -39,13 +38,10 @@ class PageFormat(Enum):
     EXPVAR = auto()
 
 
-PROFILE: Final = shapes.record({"profile": shapes.or_empty(shapes.parsed_by(b64decode)), "error": shapes.text})
-PAGE_SHAPES: Final[Mapping[PageFormat, shapes.Shape]] = {
-    PageFormat.RAFT_GROUPS: shapes.anything,
-    PageFormat.HEALTH: shapes.record(
-        {}, status_code=lambda code: type(code) is int and (code == 200 or code in ERROR_STATUSES)
-    ),
-    PageFormat.STACKS: PROFILE,
+PAGE_TYPES: Final[Mapping[PageFormat, type]] = {
+    PageFormat.RAFT_GROUPS: object,
+    PageFormat.HEALTH: Healthz,
+    PageFormat.STACKS: Profilez,
 }
 """What the formats read from a reply. The others forward it without decoding."""
 
@@ -134,8 +130,8 @@ def _extract_health(reply: ServerReply) -> dict[str, Any]:
 
 
 def _extract_stacks(reply: ServerReply) -> str:
-    profile: Mapping[str, Any] = reply.data
-    return b64decode(profile["profile"] or b"").decode(errors="replace") or str(profile["error"])
+    result = msgspec.convert(reply.data, Profilez)
+    return (result.profile or b"").decode(errors="replace") or result.error
 
 
 def _format_body(text: bytes, page_format: PageFormat) -> bytes:

@@ -20,7 +20,7 @@ from services.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpo
 from services.monitor.web.query import QueryError
 from services.monitor.web.remotes_health import check_remotes
 from services.monitor.web.responses import (
-    PAGE_SHAPES,
+    PAGE_TYPES,
     HttpResponse,
     PageFormat,
     render_error,
@@ -135,7 +135,7 @@ class Site:
             try:
                 options = endpoint.parse_query(params) | {HTTP_REQUESTS: self.requests}
                 replies = await self._servers.query(
-                    endpoint.request_name, options, server=server, shape=PAGE_SHAPES.get(endpoint.page_format)
+                    endpoint.request_name, options, server=server, kind=PAGE_TYPES.get(endpoint.page_format)
                 )
                 if endpoint.page_format is PageFormat.HEALTH:
                     replies = await check_remotes(self._servers, replies, params)

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 from starlette.datastructures import QueryParams
 
-from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from services.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
 from services.monitor.system.client import ServerQueryClient, ServerReply
 from services.monitor.system.link import Link
 from services.monitor.system.raw_json import indent_json

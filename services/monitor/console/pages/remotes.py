@@ -104,11 +104,9 @@ async def leafnode(context: Context) -> Page:
 async def _gateway_table(context: Context, name: str) -> Table:
     found, order = list[_GatewayConnection](), _order(context)
     for server, page in (await context.ask("GATEWAYZ", {}, Gatewayz)).items():
-        links = [(remote, "outbound", each) for remote, each in (page.outbound_gateways or {}).items()]
-        links += [(remote, "inbound", each) for remote, many in (page.inbound_gateways or {}).items() for each in many]
         found += [
             _GatewayConnection(remote, server.name, direction, each.connection)
-            for remote, direction, each in links
+            for remote, direction, each in page.list_gateways()
             if each.connection
             and name in ("", remote)
             and context.matches(remote, server.name, each.connection.address)

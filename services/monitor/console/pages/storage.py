@@ -11,7 +11,7 @@ from services.monitor.console.pages.context import Context, server_cell
 from services.monitor.console.pages.layout import PAGE_ROWS, Cell, Column, Page, Table, Value, link
 from services.monitor.console.pages.streams import jetstream_nodes, list_streams
 from services.monitor.system.client import ServerRef
-from services.monitor.system.views import AccountUsage, Jsz
+from services.monitor.system.jsz import AccountUsage, Jsz
 from services.shared.problems.formatting import format_bytes
 from services.shared.system.stream_lists import StreamzOptions, first_streams
 

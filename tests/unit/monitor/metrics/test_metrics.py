@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
+import msgspec
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as read_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as read_plain
 
 from services.monitor.metrics import exposition, native
+from services.monitor.metrics.endpoint import FLATTENED_VIEWS
 from services.monitor.metrics.exporter import ExporterMetrics
+from services.monitor.metrics.views import ExporterViews, NativeViews
+from services.monitor.system.views import AccountDetail
 from services.shared.config.options.node import METRICS_OBJECTS_MAX
 from services.shared.linux.usage import RoleUsage
 from tests.kit.recorded_pages import load_recorded_page
@@ -45,7 +48,9 @@ def views(**overrides: Any) -> dict[str, Any]:
 
 def scrape(*, use_openmetrics: bool = True, **overrides: Any) -> Values:
     text, _ = exposition.encode_metrics(
-        native.collect_metrics(views(**overrides), [ROUTER], internal_errors={"monitor": 0}),
+        native.collect_metrics(
+            msgspec.convert(views(**overrides), NativeViews), [ROUTER], internal_errors={"monitor": 0}
+        ),
         use_openmetrics=use_openmetrics,
     )
     return parse_samples(text.decode(), use_openmetrics=use_openmetrics)
@@ -159,9 +164,13 @@ def test_both_formats_have_equal_samples() -> None:
 
 
 def scrape_exporter(**overrides: Any) -> Values:
-    detail: Mapping[str, Any] = load_recorded_page("accountz-full-APP")["account_detail"]
+    detail = msgspec.convert(load_recorded_page("accountz-full-APP")["account_detail"], AccountDetail)
+    pages = views(**overrides)
+    pages["flattened"] = {name: pages[name] for name in FLATTENED_VIEWS}
     names = ExporterMetrics(prefix="gnatsd", server_id="N1")
-    text, _ = exposition.encode_metrics(names.collect(views(**overrides), [detail]), use_openmetrics=False)
+    text, _ = exposition.encode_metrics(
+        names.collect(msgspec.convert(pages, ExporterViews), [detail]), use_openmetrics=False
+    )
     return parse_samples(text.decode(), use_openmetrics=False)
 
 

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
 from services.monitor.metrics.object_limit import ObjectLimit
 from services.monitor.metrics.streams import collect_stream_metrics
+from services.monitor.metrics.views import NativeViews
+from services.monitor.system.jsz import Jsz
 from services.shared.problems.kinds import build_problem
 from services.shared.system.reports import StreamName
 from tests.kit.recorded_pages import load_recorded_page
+from tests.unit.monitor.metrics.test_metrics import views
 
 Values = dict[tuple[str, tuple[str, ...]], float]
 VARZ = load_recorded_page("varz-single")
@@ -25,7 +30,9 @@ def first_stream(jsz: Any) -> Any:
 
 def collect_samples(jsz: Any, limit: ObjectLimit | None = None) -> Values:
     """Return the sample values, keyed by metric name and label values."""
-    families = collect_stream_metrics({"varz": VARZ, "jsz": jsz}, limit or ObjectLimit(256))
+    families = collect_stream_metrics(
+        msgspec.convert(views(varz=VARZ, jsz=jsz), NativeViews), limit or ObjectLimit(256)
+    )
     return {
         (sample.name, tuple(sample.labels.values())): sample.value for family in families for sample in family.samples
     }
@@ -117,12 +124,14 @@ def test_streams_and_consumers_in_trouble_are_kept_over_limit() -> None:
 
 
 def test_no_metrics_without_jetstream() -> None:
-    assert collect_samples({}) == collect_samples(load_recorded_page("jsz-gw-disabled")) == {}
+    assert collect_samples(None) == collect_samples(load_recorded_page("jsz-gw-disabled")) == {}
 
 
 def collect_exporter_samples(jsz: Any) -> dict[str, tuple[dict[str, str], float]]:
     """Return the first sample of each exporter-compatible metric."""
-    families = ExporterStreamMetrics(VARZ, jsz, prefix="jetstream", server_id="N1").collect()
+    families = ExporterStreamMetrics(
+        msgspec.convert(jsz, Jsz), prefix="jetstream", server_id="N1", server_name=VARZ["server_name"]
+    ).collect()
     return {family.name: (family.samples[0].labels, family.samples[0].value) for family in families if family.samples}
 
 

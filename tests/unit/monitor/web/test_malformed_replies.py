@@ -180,6 +180,13 @@ def test_malformed_reply_is_a_bad_gateway() -> None:
     assert (response.status_code, response.text) == (502, "malformed reply: a field is missing or has an invalid value")
 
 
+@pytest.mark.parametrize("value", [REMOVED, "soon", 10**400], ids=["missing", "no time", "huge"])
+@pytest.mark.parametrize("page", ["/metrics", "/metrics?names=exporter"])
+def test_malformed_reply_fails_the_scrape(page: str, value: object) -> None:
+    response = get(page, FakeLink({"VARZ": damage(valid_reply("VARZ"), ("data", "start"), value)}))
+    assert response.status_code == 503 and "malformed reply" in response.text
+
+
 def test_error_code_that_is_no_http_status_is_replaced() -> None:
     reply = damage(valid_reply("RAFTZ"), ("error",), {"code": 7, "description": "odd"})
     response = get("/raftz", FakeLink({"RAFTZ": reply}))
