@@ -209,15 +209,15 @@ def find_descriptor_bound() -> int:
         return 65_536
 
 
-def create_key_file() -> int:
-    """Return the descriptor of a file in memory, for a TLS key."""
+def create_memory_file() -> int:
+    """Return the descriptor of a file in memory, for a secret that a library reads only from a path."""
     if hasattr(os, "memfd_create"):
-        return os.memfd_create("tls")
+        return os.memfd_create("secret")
     import ctypes  # lazy: only needed on a Python that was built for an old C library, as conda-forge's are
 
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"tls", _MFD_CLOEXEC)
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"secret", _MFD_CLOEXEC)
     if descriptor < 0:
-        raise OSError(ctypes.get_errno(), "cannot create a file in memory for the TLS key")
+        raise OSError(ctypes.get_errno(), "cannot create a file in memory")
     return descriptor
 
 

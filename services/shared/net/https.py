@@ -13,7 +13,7 @@ from typing import Final
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.pem import CERTIFICATE, PemBlock
-from services.shared.linux.process import create_key_file, format_descriptor_path
+from services.shared.linux.process import create_memory_file, format_descriptor_path
 from services.shared.net.tls_files import CertificatePair, load_pairs, load_roots
 
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -108,7 +108,7 @@ def _build(protocol: int, options: TlsOptions) -> ssl.SSLContext:
 
 def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
     # `ssl` loads keys only from a path, and only in strict PEM. A file in memory keeps the key off the disk.
-    with open(create_key_file(), "wb", buffering=0) as file:
+    with open(create_memory_file(), "wb", buffering=0) as file:
         file.write(b"".join(PemBlock(kind=CERTIFICATE, der=der).encode() for der in pair.chain))
         file.write(pair.key_block.encode())
         path = format_descriptor_path(file.fileno())

@@ -9,16 +9,20 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 from botocore import exceptions
 from botocore.awsrequest import AWSPreparedRequest
 from botocore.config import Config
+from botocore.configloader import raw_config_parse
 from botocore.configprovider import ConfiguredEndpointProvider
 from botocore.credentials import Credentials, create_credential_resolver
 from botocore.session import Session
 
 from services.shared.client.errors import CommandError
+from services.shared.linux.process import create_memory_file, format_descriptor_path
+from services.shared.wire.text_files import TextEncodingError, decode_text
 from services.tools.backup.manifest import printable
 from services.tools.command import progress
 
@@ -51,7 +55,7 @@ class AwsSettings:
         _tidy_variables()
         with _explain_errors():
             session = Session()
-            _check_files(session)
+            _read_files(session)
             profile = session.get_scoped_config()
             self.region: Final[str] = (
                 os.environ.get("AWS_REGION") or session.get_config_variable("region") or DEFAULT_REGION
@@ -87,19 +91,36 @@ def _tidy_variables() -> None:
         raise CommandError("S3 needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
 
 
-def _check_files(session: Session) -> None:
+def _read_files(session: Session) -> None:
     """botocore passes over a file that it cannot read, and would then use another identity or another server."""
     for variable in ("config_file", "credentials_file"):
         path = os.path.expanduser(session.get_config_variable(variable))
         try:
-            open(path, "rb").close()
+            text = decode_text(Path(path).read_bytes())
         except (FileNotFoundError, NotADirectoryError):
             continue
+        except TextEncodingError as error:
+            raise CommandError(f"{path}: {error}") from None
         except OSError as error:
             # A service with credentials of its own often inherits the HOME of another user, and needs no profile.
             if "AWS_ACCESS_KEY_ID" not in os.environ and "AWS_WEB_IDENTITY_TOKEN_FILE" not in os.environ:
                 raise CommandError(f"{path} cannot be read: {error.strerror}") from None
             progress(f"  warning: {path} cannot be read, so its settings are not used: {error.strerror}")
+        else:
+            session.set_config_variable(variable, _copy_profiles(text, path))
+
+
+def _copy_profiles(text: str, path: str) -> str:
+    """Return the path of a copy in plain UTF-8, since botocore refuses a byte order mark and takes only paths."""
+    copy = format_descriptor_path(create_memory_file())
+    Path(copy).write_text(text)
+    try:
+        raw_config_parse(copy)
+    except exceptions.ConfigParseError:
+        raise CommandError(
+            f"{path} must have [sections] and lines of the form key = value, and repeat no section or key"
+        ) from None
+    return copy
 
 
 def _find_endpoint(session: Session) -> str:
@@ -159,11 +180,6 @@ def _explain_errors() -> Iterator[None]:
         yield
     except exceptions.ProfileNotFound as error:
         raise CommandError(f"there is no AWS profile {printable(error.kwargs['profile'])}") from None
-    except exceptions.ConfigParseError as error:
-        raise CommandError(
-            f"{error.kwargs['path']} is not a text file with [sections] and lines of the form key = value; "
-            "it must be UTF-8 without a byte order mark, and repeat no section or key"
-        ) from None
     except exceptions.ClientError as error:
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
         is_transient = status == 429 or status >= 500 or error.response["Error"].get("Code") in _TRANSIENT_CODES

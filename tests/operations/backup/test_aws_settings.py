@@ -83,6 +83,12 @@ def test_order_of_credentials(find):
     assert find(keys).keys.access_key == "FILE"
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_profiles_may_be_saved_as_windows_saves_them(find, tmp_path, encoding):
+    (tmp_path / "saved").write_text(f"[default]\n{FILE_KEYS}", encoding=encoding, newline="\r\n")
+    assert find(AWS_SHARED_CREDENTIALS_FILE="saved").keys == Keys("FILE", "secret", None)
+
+
 def test_keys_and_their_token_come_from_one_place(find):
     with_token = f"[default]\n{FILE_KEYS}aws_session_token = other\n"
     assert find(with_token, **KEYS).keys == Keys("VARIABLE", "secret", None)
@@ -117,7 +123,7 @@ def test_only_credentials_in_the_environment_get_past_an_unreadable_file(find, t
         ("[default]\nservices = a\n[services a]\ns3 = https://s3.invalid", KEYS, "profile is malformed"),
         ("[default]\nendpoint_url = host:1", KEYS, "endpoint_url must be http"),
         ("[default]\naws_access_key_id = HALF", {}, "missing: aws_secret_access_key"),
-        ("\ufeff[default]", KEYS, "without a byte order mark"),
+        ("region = a", KEYS, r".aws/config must have \[sections\]"),
         ("", {"AWS_EC2_METADATA_DISABLED": "true"}, "AWS_EC2_METADATA_DISABLED"),
     ],
 )

@@ -111,7 +111,7 @@ async def test_profiles(on_s3, aws, tmp_path):
         assert cause in result["error"] and "never-printed" not in result["text"]
     (folder / "credentials").write_text("never-printed")
     result = await on_s3().run("list", fails=True)
-    assert "credentials is not a text file with [sections]" in result["error"] and "never-printed" not in result["text"]
+    assert "credentials must have [sections]" in result["error"] and "never-printed" not in result["text"]
 
 
 async def test_profile_applies_beside_keys_in_the_environment(on_s3, aws, tmp_path):
