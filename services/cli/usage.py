@@ -59,7 +59,7 @@ TLS:
         --tls                        Enable TLS; set to false to override the configuration file
         --tlscert FILE               Server certificate
         --tlskey FILE                Private key for the server certificate
-        --tlsverify                  Enable TLS and require client certificates
+        --tlsverify[=optional]       Enable TLS and require client certificates, or check those presented
         --tlscacert FILE             CA for verifying client certificates
 
 Cluster:

@@ -10,8 +10,7 @@ from services.resolver.claims_handler import ClaimsHandler
 from services.resolver.link import RouterLink
 from services.resolver.loader import AccountLoader
 from services.resolver.store import ClaimsStore
-from services.shared.identity.errors import SUPERSEDED, ClaimsError
-from services.shared.identity.jwt_validation import verify_jwt
+from services.shared.identity.errors import SUPERSEDED
 from services.shared.identity.nkeys import KeyKind, is_public
 
 LOOKUPS_MAX: Final = 64
@@ -89,18 +88,3 @@ class AccountService:
         """Reject a superseded JWT. Anyone can keep a copy of one, and posting it would undo a revocation or delete."""
         if self._handler().is_superseded(token, account=account):
             raise RequestError(HTTPStatus.CONFLICT, SUPERSEDED)
-        if self._store.find(account):
-            return
-        try:
-            deleted = self._store.find_deleted(account)
-        except OSError as error:
-            raise RequestError(HTTPStatus.INTERNAL_SERVER_ERROR, f"error saving JWT: {error}") from error
-        if deleted and _issued_s(token) <= _issued_s(deleted):
-            raise RequestError(HTTPStatus.CONFLICT, "the account was deleted; issue its JWT again to restore it")
-
-
-def _issued_s(token: str) -> int:
-    try:
-        return verify_jwt(token, "account").issued_s
-    except ClaimsError:
-        return 0
