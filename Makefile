@@ -4,19 +4,16 @@ SHELL := /bin/bash
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 CYCLES ?= 3
-PREVIOUS_RELEASE := 49a632c076219162e1b37c115bf505c4b886f4e7
-# Newest first, down to the oldest that upgrades node by node. tests/operations/previous_release.py reads both lines.
-OLDER_RELEASES := d21e9285977d33a0c9c77be6c5a69be3bd9e615b 862304726b57de6ade2c42478a5726d4c6ed8dd2
+# The only release that upgrades to this build node by node. tests/operations/previous_release.py reads this line.
+PREVIOUS_RELEASE := 29139d09abdeb0f88bc79ece8f3281a2222a7652
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
 SIMULATE_SECONDS ?= 300
 SEED ?= 1
 # How the engine is compiled (engine/Cargo.toml): `dev`, `checked` with assertions and overflow checks, or `release`, which is
-# for what is shipped or measured. LTO=thin and LTO=off are the earlier names of `release` and `dev`.
+# for what is shipped or measured.
 PROFILE := dev
-ifneq ($(LTO),)
-PROFILE := $(if $(filter thin,$(LTO)),release,dev)
-else ifneq ($(filter wheel bench performance,$(MAKECMDGOALS)),)
+ifneq ($(filter wheel bench performance,$(MAKECMDGOALS)),)
 PROFILE := release
 else ifneq ($(filter test-all faults oracle simulate fuzz,$(MAKECMDGOALS)),)
 PROFILE := checked
@@ -116,11 +113,11 @@ LICENSE-THIRD-PARTY: deploy/write_notices.py engine/Cargo.lock | check-prerequis
 
 wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for the container tests
 
-# The earlier releases, which are built from the repository's history for `make faults`.
-RELEASE_WHEELS := $(patsubst %,.tools/releases/%/.wheel,$(PREVIOUS_RELEASE) $(OLDER_RELEASES))
-$(RELEASE_WHEELS): .tools/releases/%/.wheel: | $(VENV)/.builder
+# The previous release, which is built from the repository's history for `make faults`.
+RELEASE_WHEEL := .tools/releases/$(PREVIOUS_RELEASE)/.wheel
+$(RELEASE_WHEEL): | $(VENV)/.builder
 	@mkdir -p $(@D)/source
-	git archive $* | tar --extract --touch --directory $(@D)/source
+	git archive $(PREVIOUS_RELEASE) | tar --extract --touch --directory $(@D)/source
 	. $(BIN)/activate && cd $(@D)/source && CARGO_PROFILE_RELEASE_LTO=off maturin build --release --locked --quiet --out dist
 	@$(PYTHON) -m venv $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint $(@D)/source/requirements.lock $(@D)/source/dist/*.whl
@@ -156,7 +153,7 @@ check-steps-of-%: check-prerequisites
 oracle: check-steps-of-oracle check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it
 	@exec $(BIN)/python .ci/run_steps.py .ci/oracle.toml $(if $(FRESH),--fresh) $(STEPS)
 
-faults: check-steps-of-faults check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
+faults: check-steps-of-faults check-test-prerequisites build tools wheel $(RELEASE_WHEEL) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
 	@CYCLES=$(CYCLES) exec $(BIN)/python .ci/run_steps.py .ci/faults.toml $(if $(FRESH),--fresh) $(STEPS)
 
 simulate: build ## Run whole clusters on a virtual clock, under faults. SIMULATE_SECONDS=300 is the time, and SEED=1 the first seed

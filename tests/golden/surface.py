@@ -1,7 +1,7 @@
 """Lists the flags, routes, JSON fields and metrics that a build offers. To record those of a release:
 
 build=$PWD/.tools/releases/COMMIT
-PATH=$build/bin:$PATH .venv/bin/python -m tests.golden.surface $build > tests/golden/released/VERSION.txt
+PATH=$build/bin:$PWD/.venv/bin:$PATH .venv/bin/python -m tests.golden.surface $build > tests/golden/released/VERSION.txt
 
 `natsfleet container` looks for the server on PATH.
 """

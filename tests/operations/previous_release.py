@@ -1,9 +1,7 @@
-"""A cluster of an earlier release upgrades to this build one node at a time, and goes back. `make faults` runs this."""
+"""A cluster of the previous release upgrades to this build one node at a time, and goes back. `make faults` runs this."""
 
 import asyncio
 import base64
-import itertools
-import json
 import re
 import shutil
 from pathlib import Path
@@ -22,25 +20,12 @@ from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload, run_under_load
 
 
-def list_releases():
-    """Return the commits that the Makefile names, newest first."""
-    lines = re.findall(r"(?m)^(?:PREVIOUS_RELEASE|OLDER_RELEASES) := (.*)", (REPOSITORY / "Makefile").read_text())
-    return " ".join(lines).split()
-
-
-*RECENT, OLDEST = list_releases()
-
-
-def shorten(name):
-    """Abbreviate a commit in a test's ID, so that `-k 49a632c0` selects the tests of that release."""
-    return name[:8] if name in (*RECENT, OLDEST) else name
-
-
 @pytest.fixture
-def release(commit):
-    """The virtual environment of a release. Its checkout is in `source`."""
+def release():
+    """The virtual environment of the release that the Makefile names. Its checkout is in `source`."""
+    [commit] = re.findall(r"(?m)^PREVIOUS_RELEASE := (.*)", (REPOSITORY / "Makefile").read_text())
     build = Path(".tools/releases", commit)
-    assert (REPOSITORY / build / ".wheel").exists(), f"missing: an earlier release. Get it with: make {build}/.wheel"
+    assert (REPOSITORY / build / ".wheel").exists(), f"missing: the previous release. Get it with: make {build}/.wheel"
     return REPOSITORY / build
 
 
@@ -54,7 +39,6 @@ def read_command_line(server):
     return "".join(Path(f"/proc/{pid}/cmdline").read_text() for pid in server.descendants())
 
 
-@pytest.mark.parametrize("commit", RECENT, ids=shorten)
 def test_upgrade_from_a_release_and_rollback_lose_nothing(host, tmp_path, release):
     def upgrade_and_roll_back():
         print(roll(tmp_path, "--to", installed_build() / "bin/natsfleet"))
@@ -68,7 +52,6 @@ def test_upgrade_from_a_release_and_rollback_lose_nothing(host, tmp_path, releas
 
 
 @pytest.mark.parametrize(("source", "target"), [("n1", "n2"), ("n2", "n1")])
-@pytest.mark.parametrize("commit", RECENT, ids=shorten)
 async def test_stream_moves_between_releases(fleet, release, source, target):
     """n1 runs this build, and the others a release. The stream has full blocks that no checkpoint has seen."""
     builds = {name: {"build": release} for name in ("n2", "n3")}
@@ -122,30 +105,22 @@ SETUPS = {
     "handshake_first": Setup(settings=tls_block("handshake_first: true"), client={"tls_handshake_first": True}),
     "callout": Setup(settings=CALLOUT, client={"user": "app", "password": "secret"}),
 }
-UPGRADES = [*((OLDEST, name) for name in list(SETUPS)[:5]), *itertools.product(RECENT, SETUPS)]
 
 
-@pytest.mark.parametrize(("commit", "name"), UPGRADES, ids=shorten)
+@pytest.mark.parametrize("name", SETUPS)
 def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(project, release, name):
     setup, source, local = SETUPS[name], project.folder / "release", project.folder / "local"
     shutil.copytree(release / "source", source, ignore=shutil.ignore_patterns("tests", "docs", "dist"))
     project.check_out(source)
     files = ["docker-compose.yml", *(f"deploy/compose/{each}.yml" for each in setup.overrides)]
     client = dict(setup.client or {})
-    has_drop_ins = "NATSFLEET_CONFIG_DIR" in (source / "deploy/compose/nodes.yml").read_text()
-    # The manual of a release without drop-in files has operators edit a file of the image, and mount what that names.
-    with (local / "own.conf" if has_drop_ins else source / "deploy/cluster/base.conf").open("a") as settings:
-        settings.write(setup.settings)
+    (local / "own.conf").write_text(setup.settings)
     if "tls" in setup.settings:
         authority = CertificateAuthority(local)
         authority.issue("server", dns=["nats.test"]).key_file.chmod(0o644)
         (local / "ca.pem").write_bytes(authority.ca_file.read_bytes())
         client |= {"tls": authority.client_context(authority.issue("app", subject=[("CN", "app")]))}
         client |= {"tls_hostname": "nats.test"}
-    if "tls" in setup.settings and not has_drop_ins:
-        mount = {"volumes": ["./local:/etc/natsfleet/local:ro"]}
-        (project.folder / "own.yml").write_text(json.dumps({"services": dict.fromkeys(("n1", "n2", "n3"), mount)}))
-        files.append("own.yml")
     variables = {"COMPOSE_FILE": ":".join(files)} | (setup.variables or {})
     (project.folder / ".env").write_text("".join(f"{key}={value}\n" for key, value in variables.items()))
     project.run("docker", "tag", project.own_tag("natsfleet"), project.own_tag("natsfleet:next"))
@@ -154,26 +129,17 @@ def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(projec
     if name == "operator":
         client["user_credentials"] = str(shutil.copy(project.volume("secrets") / "app.creds", project.folder))
 
-    def list_drop_in_readers():
-        return [
-            n for n in ("n1", "n2", "n3") if project.containers[n].execute("printenv", "NATSFLEET_CONFIG_DIR").stdout
-        ]
-
     def describe_build():
         return project.containers["n1"].execute("natsfleet", "version", "--json").stdout
 
     def upgrade_and_roll_back():
-        released_build, released_readers = describe_build(), list_drop_in_readers()
+        released_build = describe_build()
         project.check_out()
-        if name == "tls" and not has_drop_ins:
-            assert "without TLS" in project.rolling_upgrade("--to=natsfleet:next", fails=True)
-        (local / "own.conf").write_text(setup.settings)
         print(output := project.rolling_upgrade("--to=natsfleet:next"))
-        assert ("variable NATSFLEET_CONFIG_DIR: added" in output) != has_drop_ins and "may not restore" not in output
-        assert len(list_drop_in_readers()) == 3
+        assert "replaced 3 nodes" in output and "may not restore" not in output
         project.assert_up_changes_nothing()
         print(project.rolling_upgrade("--rollback"))
-        assert (describe_build(), list_drop_in_readers()) == (released_build, released_readers)
+        assert describe_build() == released_build
         project.assert_up_changes_nothing()
         project.check_out(source)
         project.assert_up_changes_nothing()
@@ -181,9 +147,7 @@ def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(projec
     run_under_load(upgrade_and_roll_back, has_edge=False, **client)
 
 
-@pytest.mark.parametrize("commit", RECENT[:1], ids=shorten)
 def test_node_of_a_release_that_requires_a_login_upgrades_and_rolls_back(single_node, release):
-    """Release 1.1.0 has no monitoring token, so the command depends on its trust in local programs."""
     project = single_node
     (project.folder / "local/own.conf").write_text("fleet { console { require_login: true } }")
     project.run("docker", "tag", "natsfleet", "natsfleet:next")
