@@ -19,6 +19,7 @@ from tests.durability.format_9_state import check_replacements
 from tests.durability.format_10_state import check_interest
 from tests.durability.format_11_state import check_purge, has_purge
 from tests.durability.format_12_state import check_burst
+from tests.durability.idle_streams import IDLE_STREAMS
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
@@ -45,6 +46,23 @@ async def check_format_2_state(cluster):
             nursery.start_soon(run, check, place)
 
 
+async def check_orders(js):
+    """Every sample has this stream. Its last message, an ack and a deletion were only in the WAL."""
+    await js.wait_for_messages("ORDERS", 20)
+    await js.pull("ORDERS", "worker", 19)
+    expected = [*(b"order %d" % number for number in range(3, 21)), b"after 20"]
+    assert [(await js.next_delivery()).payload for _ in expected] == expected
+    assert (await js.publish("ORDERS.new"))["seq"] == 22
+
+
+async def test_finalized_cluster_with_idle_streams_opens(fleet):
+    unpack("cluster", fleet.folder, IDLE_STREAMS)
+    cluster = JetStreamCluster(fleet).start()
+    await cluster.wait_healthy()
+    async with cluster.client() as js:
+        await check_orders(js)
+
+
 @pytest.mark.parametrize(
     ("version", "name"), [(version, name) for version in range(1, STORE_FORMAT_MAX + 1) for name in stores(version)]
 )
@@ -56,11 +74,7 @@ async def test_store_opens(fleet, version, name):
         await check_purge(cluster)
     await cluster.wait_healthy()
     async with cluster.client() as js:
-        await js.wait_for_messages("ORDERS", 20)
-        await js.pull("ORDERS", "worker", 19)
-        expected = [*(b"order %d" % number for number in range(3, 21)), b"after 20"]
-        assert [(await js.next_delivery()).payload for _ in expected] == expected
-        assert (await js.publish("ORDERS.new"))["seq"] == 22
+        await check_orders(js)
         if version >= 2:
             await check_format_2_state(cluster)
         for place in PLACES if version >= 5 else ():
