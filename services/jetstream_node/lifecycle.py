@@ -13,8 +13,10 @@ import trio
 
 from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
+from services.jetstream_node.cluster.conversion import Conversion
 from services.jetstream_node.cluster.meta_group import MetaGroupListener
-from services.jetstream_node.meta.entries import DeleteStream
+from services.jetstream_node.meta.announcement import decode_announcement
+from services.jetstream_node.meta.entries import Barrier, DeleteStream
 from services.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
 from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
@@ -52,7 +54,7 @@ from services.shared.engine.operations import (
 from services.shared.process.control import ControlChannel, Failed
 from services.shared.process.ticks import wait_for_tick
 from services.shared.telemetry.log import Logger
-from services.shared.telemetry.release import STORE_FORMAT_MAX
+from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
 from services.shared.wire.internal_subjects import HELLO
 from services.shared.wire.stored_formats import CLOCKS_FORMAT
 
@@ -64,6 +66,7 @@ FLUSH_TIMEOUT_S: Final = 0.5
 """Time allowed for each step of a shutdown that waits for the routers or the meta leader."""
 CLOCK_CHECK_TIMEOUT_S: Final = 3.0
 CLOCK_POLL_S: Final = 0.02
+CONVERSION_POLL_S: Final = 0.02
 REMOVAL_TIMEOUT_S: Final = 10.0
 """Time that startup waits for the streams that are not this node's to be removed or quarantined."""
 
@@ -122,6 +125,7 @@ class JetStreamNode:
             resources.log,
             max_payload=core.settings.max_payload,
         )
+        self._conversion = Conversion(core.meta, core.nodes, core.leaders, resources.log)
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
@@ -144,6 +148,7 @@ class JetStreamNode:
         self._core.meta.load(
             discard=discard, has_peers=has_peers, is_required=file.is_complete, warn=resources.log.error
         )
+        self._conversion.note_format()
         self._upkeep.check()
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -210,16 +215,27 @@ class JetStreamNode:
             self._upkeep.tick(trio.current_time())
 
     async def catch_up(self) -> None:
-        """Wait for a meta leader and apply all entries that it has committed."""
+        """Wait for a meta leader, apply all entries that it has committed, and convert a store of an earlier format."""
         while True:
             with suppress(ApiError):
                 await self._coordinator.catch_up()
+                await self._convert_store()
                 break
         self._api.router.on_caught_up()
         if self._core.settings.standalone:
             await self._delete_memory_streams()
         else:
             await self._wait_clock_checked()
+
+    async def _convert_store(self) -> None:
+        """Raise ApiError if the meta group loses its leader."""
+        conversion, started_at = self._conversion, trio.current_time()
+        conversion.note_format()
+        while not self._core.settings.standalone and conversion.must_wait(waited_s=trio.current_time() - started_at):
+            await trio.sleep(CONVERSION_POLL_S)
+        if conversion.needs_entry:
+            await self._core.rpc.commit(Barrier(store_format=STORE_FORMAT_MIN))
+        conversion.finish()
 
     async def _wait_clock_checked(self) -> None:
         """Let the peers correct a wrong clock before it stamps or ages any message."""
@@ -288,7 +304,12 @@ class JetStreamNode:
         self._handlers[event.tag](event)
 
     def _on_announcement(self, event: Delivery) -> None:
-        self._core.nodes.on_message(event)
+        if (announcement := decode_announcement(event.payload)) is None:
+            return
+        if refusal := self._conversion.find_refusal(announcement):
+            self._role_exit.halt(f"Can't start JetStream: {refusal}")
+            return
+        self._core.nodes.on_announcement(announcement)
         self._core.claims.review()
 
     def after_events(self, *, dropped: int) -> None:

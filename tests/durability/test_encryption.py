@@ -146,17 +146,14 @@ async def test_plaintext_and_changed_meta_state_are_rejected_after_the_rewrite(f
         assert (code, "the meta state failed authentication" in log) == (1, True), log
 
 
-@pytest.mark.parametrize(("version", "name"), [(1, "encrypted"), (2, "encrypted"), (2, "plain")])
-async def test_earlier_format_is_rewritten_once_finalized(fleet, version, name):
+@pytest.mark.parametrize(("version", "name"), [(1, "encrypted"), (1, "plain"), (3, "plain")])
+async def test_earlier_format_is_rewritten_when_it_opens(fleet, version, name):
     unpack(name, fleet.folder, version)
-    cluster = JetStreamCluster(fleet, 1).start(jetstream=KEY)
-    await cluster.check_serving(deleted=1)
-    assert await metric(fleet["n1"], "encryption_pending") == 1
-    await cluster.stop("n1")
+    cluster = JetStreamCluster(fleet, 1)
     store = store_of(cluster)
-    assert files_with(store, UNAUTHENTICATED) and not files_with(store, AUTHENTICATED)
-
-    await cluster.start(jetstream=KEY, more="fleet { auto_finalize: true }").wait_for_log("n1", REWRITTEN)
+    assert bool(files_with(store, UNAUTHENTICATED)) == (name == "encrypted") and not files_with(store, AUTHENTICATED)
+    await cluster.start(jetstream=KEY).check_serving(deleted=1)
+    await cluster.wait_for_log("n1", REWRITTEN)
     assert await metric(fleet["n1"], "encryption_pending") == 0
     fleet.kill("n1")
     assert_only_current_key(store, "fixture")

@@ -32,6 +32,10 @@ def stores(version):
     return STORES | ({"aes": (1, "key: fixture, cipher: aes")} if version >= 3 else {})
 
 
+SAMPLES = [(version, name) for version in (1, 3, 5, 11, 12) for name in stores(version)]
+"""The stores of each format that a release has written."""
+
+
 def archive_path(version):
     return Path(__file__).parent / f"stores/format-{version}.tar.xz"
 

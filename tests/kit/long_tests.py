@@ -28,7 +28,6 @@ _PATTERNS = (
     r"test_each_run_has_its_own_deletions",
     r"test_edge_sites\.py::test_few_sites_lose_nothing_in_any_phase",
     r"test_first_page_leads_to_the_cause_of_each_fault",
-    r"test_formats\.py::test_store_opens\[([246789]|10)-(?!plain)",
     r"test_handed_over_data\.py::test_(copies.*\[nodes\]|moved|replacement)",
     r"test_image\.py::test_service_definition_needs_only_another_image\[natsfleet-(wget|file over|volume|store|the )",
     r"test_image\.py::test_service_definition_needs_only_another_image\[natsfleet-(no command\]|-js|long |flags with)",

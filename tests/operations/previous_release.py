@@ -8,11 +8,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import trio
 
 from services.shared.identity.nkeys import KeyKind, generate, public_key
+from services.shared.wire.stored_formats import UPGRADE_PATHS
 from tests.cluster.jetstream.test_placement import TAGS, get_peer_names, wait_for_stream
+from tests.durability.idle_streams import IDLE_STREAMS, read_store_format
+from tests.durability.test_conversion import wait_converted
+from tests.durability.test_formats import check_contents, check_orders, unpack
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster
+from tests.kit.monitoring import get
 from tests.kit.servers import REPOSITORY
 from tests.operations.host import get_page, installed_build
 from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
@@ -72,6 +78,69 @@ async def test_stream_moves_between_releases(fleet, release, source, target):
             message = (await js.api("STREAM.MSG.GET.S", seq=seq))["message"]
             assert base64.b64decode(message["data"]) == b"%020000d" % seq
     assert [str(release) in read_command_line(cluster.servers[name]) for name in ("n1", "n2")] == [False, True]
+
+
+async def test_cluster_with_idle_streams_upgrades_and_rolls_back(fleet, release):
+    """n3 keeps the release, so it applies the entries with which the upgraded nodes convert the stream."""
+    unpack("cluster", fleet.folder, IDLE_STREAMS)
+    builds = {name: {"build": release} for name in ("n1", "n2", "n3")}
+    cluster = JetStreamCluster(fleet, options=builds)
+    await cluster.start().wait_healthy()
+
+    async def replace(name, options):
+        await cluster.stop(name)
+        builds[name] = options
+        await cluster.start(name).wait_healthy()
+
+    for name in ("n1", "n2"):
+        await replace(name, {})
+    await cluster.transfer_leadership("ORDERS", to="n1", via="n1")
+    await wait_converted(cluster.store("n1"))
+    for name in ("n1", "n2"):
+        await replace(name, {"build": release})
+    async with cluster.client() as js:
+        await check_orders(js)
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_node_refuses_a_cluster_that_is_not_finalized(fleet, release, is_new):
+    unpack("cluster", fleet.folder, 5)
+    builds = {name: {"build": release} for name in ("n1", "n2", "n3")}
+    cluster = JetStreamCluster(fleet, 4, options=builds)
+    await cluster.start("n1", "n2", "n3").wait_healthy()
+    name = "n4" if is_new else "n3"
+    if not is_new:
+        await cluster.stop(name)
+    builds[name] = {}
+    refused = cluster.start(name).fleet.servers[name]
+    assert await trio.to_thread.run_sync(lambda: refused.wait_exit(within_s=60)) == 1
+    assert "still writes stored format 5" in refused.log_text() and UPGRADE_PATHS in refused.log_text()
+    fleet.kill(name)
+    builds[name] = {"build": release}
+    if not is_new:
+        cluster.start(name)
+    await check_contents(cluster, 5, "")
+    assert [read_store_format(cluster.store(each)) for each in builds if each != "n4"] == [5, 5, 5]
+    assert (await get(fleet["n1"], "/jsz")).json()["meta_cluster"]["cluster_size"] == 3
+
+
+@pytest.mark.parametrize("settings", ["", "fleet { console { require_login: true } }"])
+def test_command_refuses_a_cluster_until_it_is_finalized(host, tmp_path, release, settings):
+    unpack("cluster", tmp_path, 5)
+    (tmp_path / "local").mkdir()
+    (tmp_path / "local/own.conf").write_text(f"accounts {{ APP {{ jetstream: enabled }} }}\n{settings}")
+    upgrade = ("--to", installed_build() / "bin/natsfleet")
+    with plain_cluster(tmp_path, release, release / "source/deploy/cluster/run"):
+        refusal = roll(tmp_path, *upgrade, fails=True)
+        assert "still writes stored format 5" in refusal and UPGRADE_PATHS in refusal
+        assert running_builds(tmp_path) == [release.resolve()] * 3
+        assert "finalized at format 12" in roll(tmp_path, "--finalize")
+        assert "replaced 3 nodes" in roll(tmp_path, *upgrade)
+
+
+def test_cluster_without_streams_needs_no_finalizing(host, tmp_path, release):
+    with plain_cluster(tmp_path, release, release / "source/deploy/cluster/run"):
+        assert "replaced 3 nodes" in roll(tmp_path, "--to", installed_build() / "bin/natsfleet")
 
 
 class Setup(NamedTuple):

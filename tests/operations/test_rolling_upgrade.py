@@ -122,6 +122,8 @@ def test_dry_run_and_failed_checks_change_nothing(cluster, build):
     assert "3 nodes would be replaced" in plan and "'$G > CACHE' pauses" in plan
     wrong_url = (ROLLING_UPGRADE, "processes", "--node=n1.pid=http://127.0.0.1:8224", *upgrade)
     assert "is the URL of server 'n3', which is not n1.pid" in run(*wrong_url, cwd=cluster, fails=True)
+    earlier = derived_build(cluster / "earlier", PRODUCT_VERSION="1.1.0", STORE_FORMAT_MAX=11) / "bin/natsfleet"
+    assert "is release 1.1.0, which is too old. Either upgrade" in roll(cluster, "--to", earlier, fails=True)
     strict = derived_build(cluster / "strict", unknown_option="lame_duck_duration") / "bin/natsfleet"
     assert "rejects the configuration of n1.pid" in roll(cluster, "--to", strict, fails=True)
     assert "no earlier build" in roll(cluster, "--rollback", fails=True)

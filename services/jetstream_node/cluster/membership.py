@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.roster import NODES_MAX, Roster
 from services.jetstream_node.meta import bootstrap
-from services.jetstream_node.meta.announcement import Announcement, decode_announcement
+from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.transport.interest import InterestWatches
 from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.events import Delivery
 from services.shared.telemetry.log import Logger
+from services.shared.telemetry.release import STORE_FORMAT_MIN
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL, HELLO
 
 REJOIN_GRACE_NS: Final = 3_000_000_000
@@ -84,8 +84,13 @@ class Membership:
         self._roster.local = replace(self.local, **changes)
 
     def broadcast(self) -> None:
-        """Send this node's announcement."""
-        data = self.local.encode()
+        """Send this node's announcement.
+
+        A new node poses as leaving until it has heard a peer. The peers answer that, but do not admit it, so it
+        leaves no trace in a cluster that it turns out to refuse.
+        """
+        is_probing = not self.local.is_member and self.last_discovery_at == -math.inf
+        data = (replace(self.local, is_leaving=True) if is_probing else self.local).encode()
         self._publisher.broadcast(HELLO, data)
         if self.local.has_gateway:
             self._publisher.broadcast(self._publisher.subjects.domain_hello, data)
@@ -96,11 +101,8 @@ class Membership:
             await self._changed.wait()
         self._changed = trio.Event()
 
-    def on_message(self, event: Delivery) -> None:
-        """Handle the peer announcement in a delivery."""
-        announcement = decode_announcement(event.payload)
-        if announcement is None:
-            return
+    def on_announcement(self, announcement: Announcement) -> None:
+        """Handle a peer's announcement."""
         if announcement.protocol != CLUSTER_PROTOCOL:
             self.warn_once(
                 announcement,
@@ -114,6 +116,9 @@ class Membership:
                 f"is in domain {announcement.domain!r}, but this node is in "
                 f"{self.local.domain!r}; ignoring its traffic",
             )
+            return
+        if announcement.store_format_max < STORE_FORMAT_MIN:
+            self.warn_once(announcement, "runs a release before 1.2.0; ignoring it until it is upgraded")
             return
         if (previous := self._roster.observe(announcement, time.monotonic_ns())) != announcement:
             self._changed.set()

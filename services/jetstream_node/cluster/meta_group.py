@@ -26,6 +26,7 @@ from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META, ChangeMembers, CreateMeta, JoinMeta, LeaveMeta, Rescue, SetMetaId
 from services.shared.process.ticks import find_next_tick
 from services.shared.telemetry.log import Logger
+from services.shared.telemetry.release import STORE_FORMAT_MIN
 from services.shared.wire.stored_formats import GUEST_FORMAT
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
@@ -159,13 +160,14 @@ class MetaGroup:
 
     def _refresh(self) -> None:
         """Update this node's announcement from its current state."""
+        store_format = max(self._meta.machine.store_format, STORE_FORMAT_MIN)
         self._nodes.update_local(
             voted_for=self._file.vote.voted_for,
             is_member=self._is_member,
             leader=self._leaders.leader_of(META),
             meta_id=self._file.meta_id,
             has_data=self._file.has_data,
-            store_format=self._meta.machine.store_format if self._meta.machine.has_held_streams else 0,
+            store_format=store_format if self._meta.machine.has_held_streams else 0,
             members={
                 node_id: self._nodes.cluster_of(node_id)
                 for node_id in self._meta.machine.nodes

@@ -47,7 +47,7 @@ class Announcement(Struct, frozen=True, kw_only=True):
     protocol: int = CLUSTER_PROTOCOL
     store_format_max: _Uint32 = 1
     store_format: _Uint32 = 0
-    """The meta group's format, or 0 while this node does not know it."""
+    """The format that this node writes, or is about to convert to. It is 0 while the node knows of no stream."""
     guest_of: str = ""
     """The cluster whose meta group this node has joined, unless that is its own."""
     has_gateway: bool = False

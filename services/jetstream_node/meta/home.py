@@ -15,6 +15,7 @@ from msgspec import Struct
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.meta.bootstrap import UNKNOWN
 from services.shared.role_link.info import RemoteCluster
+from services.shared.telemetry.release import STORE_FORMAT_MIN
 
 
 class DomainView(Struct, frozen=True, kw_only=True):
@@ -157,8 +158,8 @@ def find_obstacle(view: DomainView, home: str) -> str:
     if duplicates := sorted(node.name for node in ours if find_twin(node, theirs)):
         return f"server names or node IDs occur in both: {', '.join(duplicates)}"
     if any(not node.has_gateway or node.lacks_gateways for node in (*ours, *theirs)):
-        return "some nodes run an earlier release or have no gateway"
+        return "some nodes have no gateway"
     holders = [node for node in (*ours, *theirs) if node.has_data]
-    if max((node.store_format for node in holders), default=0) == 1:
+    if 0 < max((node.store_format for node in holders), default=0) < STORE_FORMAT_MIN:
         return f"the upgrade of cluster {holders[0].cluster!r} is not finalized"
     return ""

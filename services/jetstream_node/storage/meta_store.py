@@ -171,6 +171,11 @@ class MetaStore:
             self._on_change(AssignmentChange(None, assignment))
 
     @property
+    def marked_format(self) -> int:
+        """The newest format that the deployment is known to have reached, even if that entry is not replayed yet."""
+        return max(self._file_format, self.machine.store_format)
+
+    @property
     def is_stored(self) -> bool:
         """Whether both copies of the checkpoint exist."""
         return all(os.path.exists(os.path.join(self._directory, name)) for name in FILES)

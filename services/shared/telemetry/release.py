@@ -15,6 +15,8 @@ PRODUCT: Final = "natsfleet"
 PRODUCT_VERSION: Final = "1.2.0"
 """natsfleet's version. spec/generate.py copies it from pyproject.toml."""
 
+STORE_FORMAT_MIN: Final = 12
+"""The oldest stored format that this build writes: that of the previous release. It converts an older store."""
 STORE_FORMAT_MAX: Final = 12
 """The newest stored format that this build can read (docs/formats.md)."""
 

@@ -44,3 +44,9 @@ SWAP_FORMAT: Final = 12
 """Publishes wait while a replacement is swapped in."""
 CONSUMER_RECORDS_FORMAT: Final = 12
 """The meta state has the names of consumers, and the deletions of those whose stream is offline."""
+
+UPGRADE_PATHS: Final = (
+    "Either upgrade the cluster to release 1.2.0 and finalize that first, "
+    "or stop all its nodes and start them together on the new release"
+)
+"""What to do with a cluster that cannot be upgraded one node at a time."""

@@ -92,7 +92,7 @@ class Deployment(ABC):
         return url._replace(netloc=f"127.0.0.1:{url.port}" if url.port else "127.0.0.1").geturl()
 
     def read_page(self, node: Node, path: str, *, url: str = "") -> Response:
-        """Read a JSON page of the node's monitoring port beside the node, where that needs no login.
+        """Read a JSON page, or the metrics, of the node's monitoring port beside the node, where that needs no login.
 
         Up to release 1.1.0, the command cannot find the page itself. It gets `url`, and counts as a local program.
         """
@@ -102,7 +102,7 @@ class Deployment(ABC):
                 result = self.health(node, url or self.local_url(node) + path)
         except CommandError as error:
             return Response(0, str(error))
-        if result.stdout.startswith("{"):
+        if result.stdout.startswith(("{", "# HELP")):
             return Response(503 if result.returncode else 200, result.stdout)
         return Response(0, (result.stdout + result.stderr).strip()[-300:] or f"exit code {result.returncode}")
 

@@ -6,6 +6,7 @@ A change can make a URL useless, with `require_login` or another address. The ro
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,6 +21,7 @@ _ANSWERS: Final = (200, 503)
 _NEEDS_LOGIN: Final = 401
 _COUNTED_REQUESTS: Final = 20
 """More than the health checks of other programs that a node is likely to get in the meantime."""
+_UNFINALIZED: Final = re.compile(r"(?m)^natsfleet_jetstream_upgrade_unfinalized(?:{.*})? ([01])")
 LIVENESS_PAGE: Final = "/healthz?js-enabled-only=true"
 
 
@@ -59,7 +61,7 @@ class Monitors:
         self._unverified.add(node)
 
     def fetch(self, node: Node, path: str) -> Response:
-        """Return a JSON page. If the node answers in neither way, the text has both reasons."""
+        """Return a JSON page or the metrics. If the node answers in neither way, the text has both reasons."""
         direct = None if node in self._unverified else probe(node.monitor_url + path)
         if direct is not None and direct.status in _ANSWERS:
             return direct
@@ -85,6 +87,13 @@ class Monitors:
         if (verdict := self.fetch_verdict(node))["error"]:
             raise CommandError(f"{node.handle}: {verdict['error']}")
         return verdict["server"]
+
+    def is_unfinalized(self, node: Node) -> bool:
+        """Return whether the node keeps an earlier format. One that has never held a stream does not. Raise CommandError."""
+        response = self.fetch(node, "/metrics")
+        if (found := _UNFINALIZED.search(response.text)) is None:
+            raise CommandError(f"cannot read /metrics of {node.handle}: {response.text[:600]}")
+        return found[1] == "1"
 
     def list_other_nodes(self, nodes: Sequence[Node]) -> list[str]:
         """Return the names of the other servers that these nodes have routes to, or none if a node does not answer."""

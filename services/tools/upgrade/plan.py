@@ -8,6 +8,8 @@ from typing import Literal, NamedTuple, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.shared.config.errors import explain_missing_variable
+from services.shared.telemetry.release import STORE_FORMAT_MIN
+from services.shared.wire.stored_formats import UPGRADE_PATHS
 from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_compatible
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.monitors import Monitors
@@ -77,6 +79,12 @@ class Planner:
         for other in self._nodes:
             if reason := check_build_compatible(self._describe(node, build), self._monitors.fetch_verdict(other)):
                 raise BuildError(f"refusing {build}: {reason}")
+
+    def check_finalized(self, node: Node) -> None:
+        """Raise BuildError if a new build would have to convert the node's store, which rules out a rollback."""
+        store_format = self._monitors.fetch_verdict(node)["store_format"]
+        if 0 < store_format < STORE_FORMAT_MIN and self._monitors.is_unfinalized(node):
+            raise BuildError(f"{node.handle} still writes stored format {store_format}. {UPGRADE_PATHS}")
 
     def compare(self, node: Node, current: str | None, build: str, *, must_restart: bool) -> Step:
         """Return the step for a node's build and definition. `current` is None if its replacement was interrupted."""
@@ -155,4 +163,6 @@ class Planner:
                 raise BuildError(str(error)) from None
             except ValueError:
                 raise BuildError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
-        return self._builds[key]
+        if (described := self._builds[key])["store_format_max"] < STORE_FORMAT_MIN:
+            raise BuildError(f"{build} is release {described['version']}, which is too old. {UPGRADE_PATHS}")
+        return described

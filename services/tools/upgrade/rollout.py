@@ -194,6 +194,8 @@ class Rollout:
         # A wrong shell is named as such, before it makes the configuration look invalid.
         self._refuse_risks(steps, is_rollback=is_rollback)
         for step in steps:
+            if step.build != current.get(step.node) and not is_rollback:
+                planner.check_finalized(step.node)
             if step.is_restart:
                 planner.check_build(step.node, step.build)
             elif needs_settings and planner.fetch_changes(step.node, step.build) is None:

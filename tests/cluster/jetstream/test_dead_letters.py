@@ -6,11 +6,9 @@ import subprocess
 import pytest
 import trio
 
-from tests.durability.test_formats import unpack
 from tests.kit.dead_letters import CAUSES_KEY, TARGET_KEY, create_streams, read_payloads, read_stream, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
-from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import find_natsfleet
 from tests.kit.tools import Tool
@@ -124,16 +122,6 @@ async def test_invalid_settings_name_the_cause(js):
     ]:
         config = {"ack_policy": ack_policy, "metadata": metadata}
         assert cause in await js.expect_api_error("CONSUMER.CREATE.JOBS.X", 10012, stream_name="JOBS", config=config)
-
-
-async def test_dead_letters_need_a_finalized_upgrade(fleet):
-    unpack("plain", fleet.folder)
-    cluster = JetStreamCluster(fleet, 1).start()
-    await cluster.wait_healthy()
-    async with cluster.client() as js:
-        config = {"ack_policy": "explicit", "metadata": {TARGET_KEY: "DEAD"}}
-        response = await js.api_unchecked("CONSUMER.CREATE.ORDERS.X", stream_name="ORDERS", config=config)
-        assert "finalize the upgrade" in response["error"]["description"]
 
 
 async def test_stuck_letter_is_visible_and_survives_a_crash(fleet, server, js):

@@ -168,6 +168,9 @@ impl Checkpoints {
             self.mark();
             self.reclaim_soon();
         }
+        if replica.stream_mut().take_converted() {
+            self.enqueue([group]);
+        }
         if replica.stream().garbage_bytes() > 0 {
             self.with_garbage.insert(group);
             self.reclaim_soon();

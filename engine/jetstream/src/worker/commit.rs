@@ -246,6 +246,8 @@ impl StreamWorker {
             if is_leader {
                 self.report_term(group, role);
                 self.replicas.set_leader(group, true);
+                let format = self.proposer.format;
+                self.replicas.update(group, |stream, effects| stream.propose_conversion(format, effects));
                 self.resume_converted(group);
             } else {
                 self.replicas.set_leader(group, false);

@@ -115,6 +115,8 @@ impl<B: BlockStorage> Stream<B> {
     fn begin_entry(&mut self, data: &[u8], format: Format, time_ns: i64) {
         if self.env.time_ns() == i64::MIN {
             self.adopt_first_seq(data);
+        } else if self.env.format() < format {
+            self.was_converted = true;
         }
         if !self.env.format().has(Rule::VERSIONED_CHECKPOINTS) && format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.begin_format2();

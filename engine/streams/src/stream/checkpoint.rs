@@ -105,6 +105,7 @@ impl<B: BlockStorage> Stream<B> {
             backlog: Default::default(),
             reads: Default::default(),
             replay: Default::default(),
+            was_converted: false,
             must_expire: false,
             running_purge: None,
             early_commands: Default::default(),

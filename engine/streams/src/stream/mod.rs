@@ -94,6 +94,8 @@ pub struct Stream<B: BlockStorage> {
     backlog: backlog::Backlog,
     reads: reads::Reads,
     replay: replay::Replay,
+    /// An entry has raised the format of earlier ones since the last `take_converted`.
+    was_converted: bool,
     /// Expiry has not ended yet, and must do so before the next record is applied.
     must_expire: bool,
     /// The configuration before an update whose last steps follow that expiry.
@@ -113,6 +115,19 @@ impl<B: BlockStorage> Stream<B> {
     /// The newest format among the applied entries.
     pub fn format(&self) -> Format {
         self.env.format()
+    }
+
+    /// Has a leader propose an entry if the stream is older than `format`. An idle stream would otherwise never change
+    /// its format. A stream without entries needs none, because it proposes its configuration.
+    pub fn propose_conversion(&self, format: Format, out: &mut Effects) {
+        if self.env.is_leader() && self.env.time_ns() != i64::MIN && self.format() < format {
+            push_record(&mut out.propose, RecordKind::Time, |_| {});
+        }
+    }
+
+    /// Returns whether the stream has changed its format since the last call. Its checkpoints then have the earlier one.
+    pub fn take_converted(&mut self) -> bool {
+        std::mem::take(&mut self.was_converted)
     }
 
     /// Returns a hash of the totals after each entry. It is equal on replicas that applied the same entries.

@@ -24,12 +24,13 @@ async def test_last_announcement_of_a_dead_node_does_not_revive_it() -> None:
         domain="",
         memory_bytes=1,
         file_bytes=1,
+        store_format_max=12,
     )
     peer, interest = replace(local, node_id=2, name="b", server_id="B"), Mock()
     nodes = Membership(Roster(local), LeaderTracker(1), MetaStateMachine(), Mock(), interest, Mock())
 
     def is_online_after(announcement: Announcement) -> bool:
-        nodes.on_message(Mock(payload=announcement.encode()))
+        nodes.on_announcement(announcement)
         return nodes.is_online(2)
 
     assert is_online_after(peer)

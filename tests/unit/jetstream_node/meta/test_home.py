@@ -10,7 +10,7 @@ from services.shared.wire.go_json.encoding import to_json
 
 RECORD = {"storage_epoch": 1, "incarnation": 1, "tags": (), "memory_bytes": 1, "file_bytes": 1}
 LED = {"is_member": True, "leader": 0xB1, "meta_id": 7}
-DATA = {**LED, "has_data": True, "store_format": 2}
+DATA = {**LED, "has_data": True, "store_format": 12}
 
 
 def node(name, **state):
@@ -31,8 +31,12 @@ CASES = {
     "only the first cluster bootstraps": (node("b1", voted_for=1), [node("a1", voted_for=2)], Wait),
     "a cluster without a quorum delays none": (node("b1", voted_for=1), [node("a1")], None),
     "a guest never bootstraps": (node("b1", guest_of="A"), [], Wait),
-    "an unfinalized group takes no guests": (node("b1"), [node("a1", **DATA | {"store_format": 1})], None),
-    "an earlier release prevents joining": (node("b1"), [node("b2", has_gateway=False), node("a1", **DATA)], None),
+    "an unfinalized group takes no guests": (node("b1"), [node("a1", **DATA | {"store_format": 11})], None),
+    "a node without a gateway prevents joining": (
+        node("b1"),
+        [node("b2", has_gateway=False), node("a1", **DATA)],
+        None,
+    ),
     "a duplicate name prevents joining": (node("b1"), [node("a1", **DATA, members={0xB1: "A"})], None),
     "a wiped cluster returns": (node("b1"), [node("a1", **DATA, members={0xB1: "B"})], Adopt("A")),
     "a wiped cluster returns to the group that counts on it": (
