@@ -56,7 +56,6 @@ from services.shared.process.ticks import wait_for_tick
 from services.shared.telemetry.log import Logger
 from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
 from services.shared.wire.internal_subjects import HELLO
-from services.shared.wire.stored_formats import CLOCKS_FORMAT
 
 TRANSFER_TIMEOUT_S: Final = 2.0
 """Time allowed for leadership transfers on shutdown."""
@@ -242,8 +241,7 @@ class JetStreamNode:
         core = self._core
         with trio.move_on_after(CLOCK_CHECK_TIMEOUT_S):
             while True:
-                older = {node.node_id for node in core.nodes.online_nodes() if node.store_format_max < CLOCKS_FORMAT}
-                peers = set(core.meta.machine.nodes) - older - {core.leaders.local_id}
+                peers = set(core.meta.machine.nodes) - {core.leaders.local_id}
                 if await core.store.operate(IsClockChecked(len(peers))):
                     return
                 await trio.sleep(CLOCK_POLL_S)

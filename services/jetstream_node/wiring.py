@@ -197,7 +197,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     requester = Requester(store, publish=resources.engine.publish, use_scopes=options.feature_flags.js_api_reply_v2)
     interest = InterestWatches(store)
     surveyor = Surveyor(store, resources.engine, registry, settings, log)
-    source_links = SourceLinks(store, requester, interest, meta.machine, domain=domain, log=log, harms=surveyor.harms)
+    source_links = SourceLinks(store, requester, interest, domain=domain, log=log, harms=surveyor.harms)
     lifecycle = StreamLifecycle(
         store,
         domain=domain,
@@ -359,7 +359,7 @@ def build_api(core: Core) -> Api:
         ),
         BackupHandlers(store, assigner, purger, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),
-        ImportHandler(store, core.lifecycle, core.meta.machine, max_payload=settings.max_payload),
+        ImportHandler(store, core.lifecycle, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
         OfflineConsumerHandlers(core.meta, settings),

@@ -1,25 +1,30 @@
-"""Check that the engine and the control plane agree on the stored format that adds each of their common features."""
+"""Only loading and replay know the rules of the formats that a node converts (docs/formats.md)."""
 
 from __future__ import annotations
 
 import re
+from typing import Final
 
-import pytest
-
+from services.shared.telemetry.release import STORE_FORMAT_MIN
 from services.shared.wire import stored_formats
-from tests.tidy.repository import text
+from tests.tidy.repository import forbid, paths, text
 
-
-@pytest.mark.parametrize(
-    ("rule", "first_format"),
-    [
-        ("CHECKED_SOURCING", stored_formats.SOURCING_FORMAT),
-        ("SCHEDULES", stored_formats.SCHEDULES_FORMAT),
-        ("DEAD_LETTERS", stored_formats.DEAD_LETTERS_FORMAT),
-        ("KEY_ORDER", stored_formats.KEY_ORDER_FORMAT),
-        ("SYNC_INTERVALS", stored_formats.SYNC_INTERVAL_FORMAT),
-    ],
+REPLAYING_MODULES: Final = (
+    "services/shared/wire/stored_formats.py",
+    "services/jetstream_node/meta/state_machine.py",
+    "services/jetstream_node/storage/key_files.py",
 )
-def test_tables_name_the_same_format(rule: str, first_format: int) -> None:
-    rules = dict(re.findall(r"const (\w+): Self = Self \{ since: (\d+) \}", text("engine/streams/src/formats.rs")))
-    assert int(rules[rule]) == first_format
+UNCONVERTED_USES: Final = {"PARTS_FORMAT", "REPLACEMENT_FORMAT", "BACKUP_TIMES_FORMAT"}
+"""Checks for these always pass, and are still to be removed. Add none."""
+
+
+def test_control_plane_has_no_gate_for_a_converted_format() -> None:
+    formats = {name: value for name, value in vars(stored_formats).items() if name.endswith("_FORMAT")}
+    earlier = {name for name, value in formats.items() if value <= STORE_FORMAT_MIN} - UNCONVERTED_USES
+    assert earlier
+    violations = {}
+    for path in paths("services", suffix=".py"):
+        used = earlier.intersection(re.findall(r"\w+_FORMAT\b", text(path)))
+        if used and path not in REPLAYING_MODULES:
+            violations[path] = f"uses {', '.join(sorted(used))}, but every store has reached that format"
+    forbid(violations)

@@ -27,7 +27,6 @@ from services.shared.engine.operations import META, ChangeMembers, CreateMeta, J
 from services.shared.process.ticks import find_next_tick
 from services.shared.telemetry.log import Logger
 from services.shared.telemetry.release import STORE_FORMAT_MIN
-from services.shared.wire.stored_formats import GUEST_FORMAT
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
 BOOTSTRAP_DELAY_S: Final = 2.0
@@ -341,8 +340,6 @@ class MetaGroup:
                 if machine.removed.get(announcement.node_id) != announcement.incarnation and self._needs_update(
                     announcement
                 ):
-                    if announcement.is_guest and not await self._accept_guests(announcement):
-                        continue
                     if announcement.node_id != self._leaders.local_id:
                         self._set_alone(False)
                     await self._meta.commit(entries.PutNode(_build_record(announcement)))
@@ -358,18 +355,6 @@ class MetaGroup:
         if machine.membership_index > self._proposed_index:
             self._proposed_index = machine.membership_index
             self._worker.operate(ChangeMembers(META, machine.membership_index, sorted(machine.nodes)))
-
-    async def _accept_guests(self, guest: Announcement) -> bool:
-        """Return whether the stored format allows nodes of other clusters. A group without data upgrades it."""
-        machine = self._meta.machine
-        if machine.store_format < GUEST_FORMAT:
-            await self._meta.commit(entries.Barrier())  # a new leader may not have applied all entries
-            newest = min(node.store_format_max for node in self._nodes.online_nodes())
-            if not machine.has_held_streams and newest >= GUEST_FORMAT:
-                await self._meta.commit(entries.Barrier(store_format=newest))
-        if machine.store_format < GUEST_FORMAT:
-            self._nodes.warn_once(guest, "is in another cluster and cannot join until the upgrade is finalized")
-        return machine.store_format >= GUEST_FORMAT
 
     def _needs_update(self, announcement: Announcement) -> bool:
         machine = self._meta.machine

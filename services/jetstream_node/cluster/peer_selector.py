@@ -25,7 +25,6 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
 from services.shared.cluster.reply_hashes import find_client_cluster
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.stored_formats import SEATS_FORMAT
 
 
 class StoredSizes:
@@ -190,24 +189,19 @@ class PeerSelector:
 
     def add_offline(self, stream: Stream, peers: tuple[int, ...]) -> tuple[int, ...]:
         """Return `peers` and the nodes that the stream lacks, although they are down, or else only `peers`."""
-        if len(peers) >= stream.config.num_replicas or stream.assignment.leaving_peers or not self.has_seats:
+        if len(peers) >= stream.config.num_replicas or stream.assignment.leaving_peers:
             return peers
         with suppress(ApiError):
             if set(placed := self.place(stream, stream.config)) > set(peers):
                 return placed
         return peers
 
-    @property
-    def has_seats(self) -> bool:
-        """Whether the stored format lets a move make a node that is down a voter."""
-        return self._machine.store_format >= SEATS_FORMAT
-
     def list_unawaited(self, stream: Stream, peers: Sequence[int], *, is_patient: bool = False) -> tuple[int, ...]:
         """Return the nodes that need a seat for a move to `peers`. `is_patient` allows each node time to restart."""
         assignment, nodes = stream.assignment, self._nodes
         is_up = (lambda node_id: not nodes.is_absent(node_id)) if is_patient else nodes.is_online
         seated = {seat.node_id for seat in assignment.seats}
-        absent = list_absent(peers, assignment.settled_peers, is_up) if self.has_seats else ()
+        absent = list_absent(peers, assignment.settled_peers, is_up)
         return tuple(peer for peer in absent if peer not in seated and peer in self._machine.nodes)
 
     def move_off(self, stream: Stream, node_id: int, tags: Sequence[str]) -> tuple[int, ...]:

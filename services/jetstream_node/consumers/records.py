@@ -12,7 +12,6 @@ from services.jetstream_node.meta.entries import ConsumerRecord
 from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
 from services.jetstream_node.streams.registry import Consumer
 from services.shared.wire.json_text import encode_json
-from services.shared.wire.stored_formats import CONSUMER_RECORDS_FORMAT
 
 RECORD_BYTES_MAX: Final = 64 * 1024
 """Every node holds every record. This is enough for about a thousand consumers."""
@@ -20,7 +19,7 @@ RECORD_BYTES_MAX: Final = 64 * 1024
 
 def is_recorded(machine: MetaStateMachine, assignment: StreamAssignment) -> bool:
     """Return whether a stream needs a record, because the meta group can have a leader while all its hosts are down."""
-    return machine.store_format >= CONSUMER_RECORDS_FORMAT and 2 * len(assignment.hosts) < len(machine.nodes)
+    return 2 * len(assignment.hosts) < len(machine.nodes)
 
 
 def build_record(consumers: Iterable[Consumer], *, bytes_max: int) -> ConsumerRecord | None:

@@ -27,7 +27,6 @@ from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.system import reports
 from services.shared.system.jetstream_status import Source
 from services.shared.system.reports import AccountBackup
-from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT
 
 if TYPE_CHECKING:
     from services.jetstream_node.monitoring.unsent import UnsentFinder
@@ -46,8 +45,6 @@ def list_backup_ages(
     accounts: Iterable[Account], machine: MetaStateMachine, *, interval_s: float, now_s: float
 ) -> list[AccountBackup]:
     """Return the oldest backups. `interval_s` is 0 if none are expected."""
-    if machine.store_format < BACKUP_TIMES_FORMAT:
-        return []
     ages = []
     for account in accounts:
         last_s = machine.backups.get(account.name)

@@ -24,7 +24,6 @@ from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import API_CLAIM, claim_queue, silent_node
-from services.shared.wire.stored_formats import CLAIMS_FORMAT, SWAP_FORMAT
 
 CONFIRM_TIMEOUT_S: Final = 1.0
 """How long a node waits for the routers to confirm. One that hangs never does."""
@@ -149,10 +148,10 @@ class Claims:
 
     @property
     def may_swap(self) -> bool:
-        """Whether publishes can wait for a replacement. A leader of an earlier release would never release them."""
+        """Whether publishes can wait for a replacement."""
         if len(self._machine.nodes) < 2:
             return self._nodes.local.follows_claims
-        return self.is_enabled and self._machine.store_format >= SWAP_FORMAT
+        return self.is_enabled
 
     async def suspend_for(self, account: Account, replacement: Stream) -> None:
         """Have the routers keep the publishes for a staged replacement, and wait for those that are on their way."""
@@ -252,10 +251,9 @@ class Claims:
             self._worker.end_claims(self._key(group))
 
     def _may_claim(self) -> bool:
-        """A leader of an earlier release claims nothing, so the routers would wait for it in vain."""
+        """A leader whose router does not follow claims makes none, so the other routers would wait for it in vain."""
         nodes, members = self._nodes, self._machine.nodes
         if self._system is None or len(members) < 2 or nodes.conflict:
             return False
         known = {**nodes.peers(), nodes.local.node_id: nodes.local}
-        is_finalized = self._machine.store_format >= CLAIMS_FORMAT
-        return all(known[node].follows_claims if node in known else is_finalized for node in members)
+        return all(known[node].follows_claims for node in members if node in known)

@@ -41,7 +41,7 @@ class ConsumerRecorder:
         self._commit = commit
         self._log = log
         self._bytes_max = min(RECORD_BYTES_MAX, max_payload // 2)
-        self._format = self._node_count = 0
+        self._node_count = 0
         self._due: set[int] = set()
 
     async def run(self) -> None:
@@ -54,8 +54,8 @@ class ConsumerRecorder:
         """Record the streams that may have changed. Without a meta leader, they stay due."""
         machine = self._machine
         self._due |= self._lifecycle.take_changed()
-        if (self._format, self._node_count) != (machine.store_format, len(machine.nodes)):
-            self._format, self._node_count = machine.store_format, len(machine.nodes)
+        if self._node_count != len(machine.nodes):
+            self._node_count = len(machine.nodes)
             self._due.update(machine.by_group)
         for group in list(self._due):
             with Boundary(self._log, "the record of a stream's consumers"):

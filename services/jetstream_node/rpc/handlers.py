@@ -11,10 +11,8 @@ from typing import Any, Final
 import trio
 from msgspec.structs import asdict
 
-from services.jetstream_node.backup.consumers import CreateStep
 from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
-from services.jetstream_node.meta.formats import check_consumer_format
 from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from services.jetstream_node.replicas.swaps import Swaps
 from services.jetstream_node.rpc import messages
@@ -109,8 +107,6 @@ class RpcHandlers:
                 await self._meta.commit(entry)
                 return messages.Committed(self._meta.machine.applied)
             case messages.RestoreConsumer(step):
-                if isinstance(step, CreateStep):
-                    check_consumer_format(self._meta.machine, step.config)
                 await self._store.execute(group, step.to_command())
                 return None
             case messages.MarkEmptied():

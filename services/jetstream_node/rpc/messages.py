@@ -74,7 +74,7 @@ class Term(Struct, frozen=True):
 
 
 class ConsumerConfigs(Struct, frozen=True):
-    """Configurations by consumer name. Releases up to 1.0.0 ask for all consumers, and require all their fields."""
+    """Configurations by consumer name."""
 
     configs: dict[str, JsonObject]
 
@@ -97,10 +97,10 @@ class GetInfo(Rpc[StreamInfo], frozen=True, tag="describe"):
     """Get stream info in API format."""
 
     now: str
-    """The time of the request. Only release 1.0.0 uses this."""
+    """The time of the request."""
     versions: bool
     is_unused: bool = False
-    """Describe the stream as it was created, without messages or consumers. Release 1.0.0 ignores this."""
+    """Describe the stream as it was created, without messages or consumers."""
 
 
 class GetUsage(Rpc[Usage], frozen=True, tag="usage"):
@@ -117,7 +117,7 @@ class GetConsumers(Rpc[ConsumerConfigs], frozen=True, tag="consumers"):
     """Get the configurations of the stream's consumers."""
 
     exceeding: StreamConsumerLimits | None = None
-    """Get only the consumers above these limits, and only the limited fields. Releases up to 1.0.0 ignore this."""
+    """Get only the consumers above these limits, and only the limited fields."""
 
 
 class RestoreConsumer(Rpc[object], frozen=True, tag="order"):
@@ -163,9 +163,8 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The envelope of a request. `meta_index` is the sender's applied index.
 
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
-    serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. Earlier releases ignore
-    that field, so it comes with a call for no groups, to which they respond with an empty result. The same holds for
-    `wants_disk`, which asks for the `DiskSpace`, and for `restore`.
+    serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. That field comes with
+    a call for no groups, and so do `wants_disk`, which asks for the `DiskSpace`, and `restore`.
 
     With `accepts_busy`, a leader says each second that it is still working.
     """

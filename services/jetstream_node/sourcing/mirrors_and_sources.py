@@ -14,7 +14,6 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.config import StreamConfig, StreamSource
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import as_api_error
@@ -33,7 +32,6 @@ from services.shared.engine import queries
 from services.shared.process.batches import for_each_batch
 from services.shared.system.harms import HarmCounts
 from services.shared.telemetry.log import Logger
-from services.shared.wire.stored_formats import SOURCING_FORMAT
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
@@ -73,14 +71,12 @@ class SourceLinks:
         store: WorkerClient,
         requester: Requester,
         interest: InterestWatches,
-        machine: MetaStateMachine,
         *,
         domain: str,
         log: Logger,
         harms: HarmCounts,
     ) -> None:
         self._harms = harms
-        self._machine = machine
         self._domain = domain
         self._store = store
         self._requester = requester
@@ -109,9 +105,7 @@ class SourceLinks:
         previous = {build_key(old.origin.source): old for old in old_links}
         links, added = dict[int, Link](), list[Link]()
         for source in [] if is_staged(stream.config) else list_sources(stream.config):
-            # After a rollback, no other consumer could be reopened.
-            in_memory = self._machine.store_format < SOURCING_FORMAT
-            origin = OriginClient(self._requester, account, stream, source, domain=self._domain, in_memory=in_memory)
+            origin = OriginClient(self._requester, account, stream, source, domain=self._domain)
             link = previous.pop(build_key(source), None)
             if link is None or not link.update(origin):
                 added.append(link := Link(next(self._numbers), origin, self._store, pacer, self._log, self._harms))

@@ -39,7 +39,6 @@ from services.shared.engine.queries import ConsumerView
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
-from services.shared.wire.stored_formats import SOURCING_FORMAT
 from services.shared.wire.times import ZERO_TIME
 
 ACTIONS: Final = ("", "create", "update")
@@ -149,8 +148,6 @@ class ConsumerHandlers:
         token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
         if config.direct or config.sourcing:
             check_identity(stream, config, request.headers)
-            if self._meta.machine.store_format < SOURCING_FORMAT:
-                config = sourcing.adapt_to_format_1(config, stream=stream)
             config = sourcing.adapt_config(config, stream=stream, token=token)
         self._metadata.check(account, stream, config, has_waited=has_waited)
         name = config.name or token

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from services.jetstream_node.consumers.metadata import check_order_key, check_target, invalid_setting, parse_target
-from services.jetstream_node.meta.formats import check_consumer_format, require_format
 from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.meta_store import MetaStore
@@ -14,7 +13,6 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
-from services.shared.wire.stored_formats import DEAD_LETTERS_FORMAT
 
 TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""
@@ -45,11 +43,9 @@ class MetadataCheck:
             if DELAY_KEY in config.metadata and parse_interval_ns(config.metadata[DELAY_KEY]) <= 0:
                 raise invalid_setting(f'{DELAY_KEY} must be a positive duration such as "90s" or "24h"')
         check_order_key(config)
-        check_consumer_format(self._meta.machine, config)
         name = parse_target(config, origin=stream.name)
         if name is None:
             return
-        require_format(self._meta.machine, DEAD_LETTERS_FORMAT, "dead letters")
         if not self._has_system_account:
             raise invalid_setting("dead letters require a system account")
         if existing is not None and existing.config.metadata.get(TARGET_KEY) == name:

@@ -77,10 +77,10 @@ class Rehearsal:
             self._room.record(stream.config, self._sizes.get(stream.group, 0), -1, peers=stream.assignment.hosts)
             self._apply(stream.assignment, None)
 
-    def stage(self, config: StreamConfig, size: int, *, may_replace: bool) -> Staging:
+    def stage(self, config: StreamConfig, size: int) -> Staging:
         """Return where a stream with `size` stored bytes would be staged, or raise ApiError."""
         config, room = self._rules.normalize(config), self._room
-        is_replacement = may_replace and not self._can_take_name(config)
+        is_replacement = not self._can_take_name(config)
 
         def find_shortage(node_id: int) -> str:
             return room.find_shortage(node_id, config, size, is_replacement=is_replacement)

@@ -15,8 +15,6 @@ from services.jetstream_node.backup.adaptation import fit_replicas
 from services.jetstream_node.backup.consumers import build_position_step
 from services.jetstream_node.backup.loader import check_batch_size, load_batch
 from services.jetstream_node.consumers.validation import normalize_restored
-from services.jetstream_node.meta.formats import check_consumer_format, require_format
-from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode
@@ -29,18 +27,14 @@ from services.shared.engine import queries
 from services.shared.engine.commands import EndBatch, LoadResult, Purge, SequenceRange, SourcePosition
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
-from services.shared.wire.stored_formats import PARTS_FORMAT
 
 
 class ImportHandler:
     """Runs on the leader of the staged stream."""
 
-    def __init__(
-        self, store: WorkerClient, lifecycle: StreamLifecycle, machine: MetaStateMachine, *, max_payload: int
-    ) -> None:
+    def __init__(self, store: WorkerClient, lifecycle: StreamLifecycle, *, max_payload: int) -> None:
         self._store = store
         self._lifecycle = lifecycle
-        self._machine = machine
         self._check_size = partial(check_batch_size, max_payload=max_payload)
         self._fragments = FragmentBuffers()
 
@@ -52,8 +46,6 @@ class ImportHandler:
         if (encoded := self._fragments.add(request, check_size=self._check_size)) is None:
             return Empty()
         batch = decode_packed(encoded, ImportBatch)
-        if batch.part:
-            require_format(self._machine, PARTS_FORMAT, "a consumer's position in parts")
         if batch.after_seq and await self._query_last_seq(stream) < batch.after_seq:
             raise ApiError(ErrorCode.UNAVAILABLE, "the previous batch is missing; send this one again after it")
         removed = [SequenceRange(*each) for each in batch.remove]
@@ -78,7 +70,6 @@ class ImportHandler:
         final = stream.assignment.final_config or stream.config
         try:
             config = normalize_restored(decode(encoded, ConsumerConfig, strict=False), name, final.name)
-            check_consumer_format(self._machine, config)
             request.read_scope.check_consumer(config, final)
             check_restored_consumer(request, config)
         except ApiError as error:

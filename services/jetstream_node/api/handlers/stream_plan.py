@@ -17,7 +17,6 @@ from services.jetstream_node.api.meta_leader.room import NodeSpace
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.consumers.validation import normalize_restored
-from services.jetstream_node.meta.formats import check_consumer_format, check_stream_format
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.rpc.messages import GetUsage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -31,7 +30,6 @@ from services.shared.backup.plans import PLAN_BYTES_MAX, Plan, PlannedConsumer, 
 from services.shared.process.batches import for_each_batch
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
-from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 
 MEASUREMENT_NS: Final = 10_000_000_000
 """How long the plans of further accounts use the sizes that were measured for the first."""
@@ -79,8 +77,6 @@ class PlanHandler:
         for each in consumers:
             try:
                 config = normalize_restored(decode(each.config, ConsumerConfig, strict=False), each.name, each.stream)
-                if self._machine.has_held_streams:  # otherwise the first stream brings the newest format
-                    check_consumer_format(self._machine, config)
                 if (stream := request.account.find_stream(each.stream)) is not None:
                     request.read_scope.check_consumer(config, stream.config)
                 check_restored_consumer(request, config)
@@ -91,7 +87,7 @@ class PlanHandler:
         if not params.shares or abs(request.now_ns - self._measured.time_ns) > MEASUREMENT_NS:
             self._measured = await self._measure(request.now_ns)
         _, sizes, nodes = self._measured
-        selector, machine = self._selector.without_pending(), self._machine
+        selector = self._selector.without_pending()
         rehearsal = Rehearsal(request, selector, self._settings, nodes=nodes, sizes=sizes, shares=params.shares)
         await for_each_batch(list(request.account.streams.values()), rehearsal.copy)
         rehearsal.begin(self._registry.totals)
@@ -100,13 +96,11 @@ class PlanHandler:
         def clear(index: int) -> None:
             config = configs[index] = add_marker(decode(params.streams[index].config, StreamConfig, strict=False), "")
             request.read_scope.check_stream(config, request.account.streams)
-            if machine.has_held_streams:
-                check_stream_format(machine, config)
             rehearsal.clear(config.name, deletes_first=params.streams[index].deletes_first)
 
         def stage(index: int) -> None:
-            size, may_replace = params.streams[index].stored_bytes, machine.store_format >= REPLACEMENT_FORMAT
-            plans[index] = StreamPlan(staging=rehearsal.stage(configs[index], size, may_replace=may_replace))
+            size = params.streams[index].stored_bytes
+            plans[index] = StreamPlan(staging=rehearsal.stage(configs[index], size))
 
         def activate(index: int) -> None:
             plans[index] = rehearsal.activate(configs[index].name, plans[index].staging)

@@ -1,6 +1,6 @@
 """Deletes all streams of an account. Runs on the meta leader (`docs/design/raft.md#many-streams`).
 
-From stored format 11 on, the meta state records a purge until it is complete, so the next meta leader continues it.
+The meta state records a purge until it is complete, so the next meta leader continues it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
-from services.shared.wire.stored_formats import PURGES_FORMAT
 
 WAIT_S: Final = 3.0
 """How long a request waits for a recorded purge. Clients give up after 5 s by default."""
@@ -48,11 +47,7 @@ class AccountPurger:
 
     async def purge(self, account_name: str) -> None:
         """Delete the streams that an account has now. Once the purge is recorded, wait for no more than `WAIT_S`."""
-        machine = self._meta.machine
         self.request_counts[account_name] += 1
-        if machine.store_format < PURGES_FORMAT:
-            await self._delete_streams(account_name, machine.next_group, remedy="so repeat it")
-            return
         async with self._assigner.account_locks[account_name].hold():
             await self._meta.commit(BeginPurge(account_name))
         self.resume()
@@ -87,13 +82,13 @@ class AccountPurger:
     async def _complete(self, account_name: str) -> None:
         while (below := self._meta.machine.purges.get(account_name)) and self._leaders.is_leader(META):
             with Boundary(self._log, "the purge of an account"), suppress(ApiError):
-                await self._delete_streams(account_name, below, remedy="and the meta leader will continue it")
+                await self._delete_streams(account_name, below)
                 await self._meta.commit(CompletePurge(account_name, below))
                 continue
             await trio.sleep(RETRY_S)
         self._running.discard(account_name)
 
-    async def _delete_streams(self, account_name: str, below: int, *, remedy: str) -> None:
+    async def _delete_streams(self, account_name: str, below: int) -> None:
         """Delete the account's streams with a group ID `below` this one, several at a time. Stop at the first ApiError."""
         remaining, errors, about = list[StreamAssignment](), list[ApiError](), About(account_name)
 
@@ -118,7 +113,10 @@ class AccountPurger:
                 nursery.start_soon(work)
         if errors:
             error, deleted = errors[0], total - len(remaining) - len(errors)
-            outcome = f"stopped after {deleted} of {counted(total, 'stream')}, {remedy}: {error.description}"
-            self._log.warn(f"The purge of account {quote(account_name)} has {outcome}", about)
-            raise ApiError(error.err_code, f"the purge has {outcome}", code=error.code)
+            self._log.warn(
+                f"The purge of account {quote(account_name)} has stopped after {deleted} of {counted(total, 'stream')}, "
+                f"and the meta leader will continue it: {error.description}",
+                about,
+            )
+            raise error
         self._log.info(f"JetStream has purged account {quote(account_name)}", about)

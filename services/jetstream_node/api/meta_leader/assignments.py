@@ -16,7 +16,6 @@ from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLo
 from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.formats import check_stream_format, require_format
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -34,7 +33,6 @@ from services.shared.system.causes import BEING_PURGED
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.plurals import counted
-from services.shared.wire.stored_formats import REPLACEMENT_FORMAT, SWAP_FORMAT
 
 BEGIN_SWAP_S: Final = 2.0
 """How long a replacement waits for the live stream to answer its last publishes. Less than `SWAP_S`."""
@@ -91,7 +89,7 @@ class StreamAssigner:
     ) -> Stream:
         """Create a stream for the client that waits on `reply`. It becomes available once its peers elect a leader."""
         await self._upgrade_format()
-        self._check_new(account, config)
+        check_origins(config, account.streams)
         await self._record_epoch()
         entry = self.plan_create(account, config, created=created, restoring=restoring, reply=reply)
         return await self.commit_create(account, entry)
@@ -99,9 +97,6 @@ class StreamAssigner:
     async def create_staged(self, account: Account, entry: entries.CreateStream) -> Stream:
         """Like `create`, for a staged stream that is checked and placed."""
         await self._upgrade_format()
-        check_stream_format(self._meta.machine, entry.config)
-        if entry.final_config is not None:
-            require_format(self._meta.machine, REPLACEMENT_FORMAT, "staging a stream beside the one that it replaces")
         await self._record_epoch()
         return await self.commit_create(account, entry)
 
@@ -115,10 +110,10 @@ class StreamAssigner:
 
     @property
     def staging_format(self) -> int:
-        """The stored format that a new stream would get, or 0 while an online node is of a release without plans."""
-        if (common := self._selector.common_format()) < REPLACEMENT_FORMAT:
-            return 0
-        return common if self._can_upgrade_format() else self._meta.machine.store_format
+        """The stored format that a new stream would get."""
+        if self._can_upgrade_format():
+            return self._selector.common_format()
+        return self._meta.machine.store_format
 
     def _can_upgrade_format(self) -> bool:
         """A deployment without data has nothing to roll back to, so it starts with the newest format."""
@@ -127,10 +122,6 @@ class StreamAssigner:
 
     def _has_new_epoch(self) -> bool:
         return epoch(self._leaders.term(META)) > self._meta.machine.epoch
-
-    def _check_new(self, account: Account, config: StreamConfig) -> None:
-        check_stream_format(self._meta.machine, config)
-        check_origins(config, account.streams)
 
     @property
     def needs_barrier(self) -> bool:
@@ -146,7 +137,7 @@ class StreamAssigner:
         self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0, reply: bytes = b""
     ) -> entries.CreateStream:
         """Place a new stream. Pass the result to `commit_create` without waiting in between."""
-        self._check_new(account, config)
+        check_origins(config, account.streams)
         if config.name in account.pending:
             raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
         peers = self._selector.place_new(config, reply=reply)
@@ -191,7 +182,6 @@ class StreamAssigner:
         self, account: Account, stream: Stream, config: StreamConfig, *, now: str, move: Move | None = None
     ) -> None:
         """Update a stream's configuration, and its peers if there is a `move`."""
-        check_stream_format(self._meta.machine, config)
         if list_sources(config) != list_sources(stream.config):
             check_origins(config, account.streams)
         entry = entries.UpdateStream(account.name, config)
@@ -218,7 +208,7 @@ class StreamAssigner:
 
     async def replace(self, account: Account, replacement: Stream, *, live: Stream | None) -> AssignmentChange:
         """Activate a replacement, and delete the `live` stream. Pass the result to `finish_replace`."""
-        if live is not None and (self._meta.machine.store_format >= SWAP_FORMAT or len(self._meta.machine.nodes) < 2):
+        if live is not None:
             await self._begin_swap(account, live)
         change = await self._meta.commit(entries.ActivateReplacement(account.name, replacement.name))
         if change is None:

@@ -16,7 +16,6 @@ from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssi
 from services.jetstream_node.api.meta_leader.move_commits import MoveCommitter
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta.formats import require_format
 from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.removal import needs_move
 from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
@@ -26,7 +25,6 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.plurals import counted
-from services.shared.wire.stored_formats import ABANDON_FORMAT
 
 NAMES_MAX: Final = 10
 """The number of streams that an error names."""
@@ -87,15 +85,11 @@ class StreamMover:
         return Move(self._selector.place(stream, config))
 
     async def _plan_scaling(self, stream: Stream, config: StreamConfig) -> Move:
-        """In a stored format without seats, a node that is down gets no replica until `reconcile` finds it online."""
         assignment, is_online = stream.assignment, self._nodes.is_online
         if assignment.origin is not None and assignment.origin.config.placement != config.placement:
             raise ApiError(ErrorCode.MOVE_IN_PROGRESS)
         if all(self._list_quorums(stream)):
-            placed = self._selector.place(stream, config)
-            if self._selector.has_seats:
-                return Move(placed)
-            return Move(tuple(peer for peer in placed if is_online(peer) or peer in assignment.settled_peers))
+            return Move(self._selector.place(stream, config))
         if config.num_replicas > stream.config.num_replicas or not any(map(is_online, assignment.hosts)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
         peers = tuple(filter(is_online, self._selector.place(stream, config)))
@@ -110,7 +104,6 @@ class StreamMover:
             return Move(peers)
         if not any(map(is_online, stream.assignment.settled_peers)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        require_format(self._machine, ABANDON_FORMAT, "removing the peers of a stream that has no quorum")
         return Move(peers, abandoned=tuple(host for host in offline if not is_online(host)))
 
     def _list_quorums(self, stream: Stream) -> list[bool]:

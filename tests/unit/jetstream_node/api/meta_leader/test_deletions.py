@@ -15,7 +15,6 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry
 from services.shared.system.causes import find_error_cause
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.stored_formats import PURGES_FORMAT
 
 COUNT = 3 * HOLDERS_MAX
 
@@ -23,12 +22,12 @@ COUNT = 3 * HOLDERS_MAX
 class Node:
     """Stands for the meta store, peers and log of a meta leader. Accounts A and B have `COUNT` streams."""
 
-    def __init__(self, failing="", store_format=PURGES_FORMAT):
+    def __init__(self, failing=""):
         self.failing, self.may_commit, self.may_remove = failing, trio.Event(), trio.Event()
         self.a, self.b = (Account(name, ord(name), is_system=False, limits=None) for name in "AB")
         self.machine, self.registry = MetaStateMachine(), Registry({each.number: each for each in (self.a, self.b)})
         self.signals = GroupSignals()
-        self.apply(entries.Barrier(store_format=store_format))
+        self.apply(entries.Barrier(store_format=12))
         for account in "AB":
             for number in range(COUNT):
                 self.add(account, f"S{number}")
@@ -79,22 +78,25 @@ class Node:
 
 
 @pytest.mark.parametrize(("is_purge", "at_once", "deleted"), [(False, 1, 1), (True, HOLDERS_MAX, COUNT)])
-async def test_creation_waits_only_for_the_deletions_in_progress(is_purge, at_once, deleted):
-    node = Node(store_format=PURGES_FORMAT - 1)
-    async with trio.open_nursery() as nursery:
+async def test_creation_waits_only_for_the_deletions_in_progress(nursery, is_purge, at_once, deleted):
+    node = Node()
+    nursery.start_soon(node.purger.run)
+    async with trio.open_nursery() as requests:
         if is_purge:
-            nursery.start_soon(node.purger.purge, "A")
+            node.apply(entries.BeginPurge("A"))
+            node.purger.resume()
         else:
-            nursery.start_soon(node.assigner.delete, node.a.streams["S0"].assignment)
+            requests.start_soon(node.assigner.delete, node.a.streams["S0"].assignment)
         await wait_all_tasks_blocked()
         for account in (node.a, node.b):
-            nursery.start_soon(node.create, account)
+            requests.start_soon(node.create, account)
         await wait_all_tasks_blocked()
         assert not node.creations
         node.may_commit.set()
         await wait_all_tasks_blocked()
         assert node.creations == {"B": at_once}
         node.may_remove.set()
+    await wait_all_tasks_blocked()
     assert node.creations == {"A": at_once, "B": at_once}
     assert (len(node.a.streams), len(node.b.streams)) == (COUNT - deleted, COUNT)
     assert node.lines[-1:] == (['INF JetStream has purged account "A"'] if is_purge else [])
@@ -109,16 +111,6 @@ async def test_new_stream_of_the_same_name_is_not_deleted():
     assert len(node.a.streams) == COUNT
 
 
-async def test_failure_ends_an_unrecorded_purge_after_the_deletions_in_progress():
-    node = Node(failing=f"S{COUNT - 1}", store_format=PURGES_FORMAT - 1)
-    node.allow_all()
-    outcome = f"has stopped after {HOLDERS_MAX - 1} of {COUNT} stream"
-    with pytest.raises(ApiError, match=outcome) as raised:
-        await node.purger.purge("A")
-    assert (raised.value.err_code, len(node.a.streams)) == (ErrorCode.UNAVAILABLE, COUNT - (HOLDERS_MAX - 1))
-    assert node.lines[-1].startswith(f'WRN The purge of account "A" {outcome}')
-
-
 async def test_slow_purge_is_answered_in_time_hides_its_streams_and_outlasts_a_failure(nursery, autojump_clock):
     node = Node(failing="S5")
     nursery.start_soon(node.purger.run)
@@ -129,7 +121,7 @@ async def test_slow_purge_is_answered_in_time_hides_its_streams_and_outlasts_a_f
     assert len(node.b.stream_names("")) == COUNT
     node.may_remove.set()
     await node.wait_for(lambda: node.lines[-1].startswith("WRN"), timeout_s=60)
-    assert "S5" in node.a.streams
+    assert "and the meta leader will continue it" in node.lines[-1] and "S5" in node.a.streams
     node.failing = ""
     await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
     assert (list(node.a.streams), node.a.purged_below) == ([], 0)

@@ -16,7 +16,6 @@ from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.stored_formats import ABANDON_FORMAT
 
 ONE = StreamConfig(name="S", num_replicas=1)
 THREE = replace(ONE, num_replicas=3)
@@ -33,8 +32,8 @@ async def scale_down(assignment, *, online, returning):
 
     mover = StreamMover(
         Mock(),
-        SimpleNamespace(store_format=ABANDON_FORMAT),
-        Mock(has_seats=False, place=lambda stream, config: (3,)),
+        Mock(),
+        Mock(place=lambda stream, config: (3,)),
         SimpleNamespace(is_online=online.__contains__),
         SimpleNamespace(has_leader=has_leader),
         SimpleNamespace(by_group={}),
