@@ -28,3 +28,10 @@ def test_control_plane_has_no_gate_for_a_converted_format() -> None:
         if used and path not in REPLAYING_MODULES:
             violations[path] = f"uses {', '.join(sorted(used))}, but every store has reached that format"
     forbid(violations)
+
+
+def test_only_the_state_machine_of_a_stream_knows_the_rules() -> None:
+    """It takes them from the entry or checkpoint at hand. The worker, which decides what is written, must not."""
+    rule_or_earlier_format = re.compile(r"\bformats::\{?[\w, ]*\bRule\b|\bFormat::V(?!12\b)\d")
+    sources = paths("engine/jetstream", "engine/driver", "engine/py", suffix=".rs")
+    forbid({path: found[0] for path in sources if (found := rule_or_earlier_format.search(text(path)))})

@@ -23,6 +23,8 @@ pub enum Format {
 impl Format {
     /// The newest format of this release.
     pub const NEWEST: Self = Self::V12;
+    /// The format of the previous release. A stream in an earlier one is converted, so that is only loaded and replayed.
+    pub const OLDEST_WRITTEN: Self = Self::V12;
     const ALL: [Self; 8] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9, Self::V10, Self::V12];
 
     /// Returns `None` for a version that this release does not know.
@@ -32,13 +34,14 @@ impl Format {
 
     /// Returns the format of the entries that a deployment with this stored format writes.
     pub fn for_store(store_format: u8) -> Self {
-        Self::ALL.into_iter().rfind(|&format| format as u8 <= store_format).unwrap_or(Self::V1)
+        let newest = Self::ALL.into_iter().rfind(|&format| format as u8 <= store_format);
+        newest.unwrap_or(Self::V1).max(Self::OLDEST_WRITTEN)
     }
 
     /// Returns whether entries and checkpoints of this version follow the rule.
     #[inline]
     pub const fn has(self, rule: Rule) -> bool {
-        rule.holds_in(self as u8)
+        self as u8 >= rule.since
     }
 }
 
@@ -48,7 +51,7 @@ impl Format {
 #[derive(Debug, Clone, Copy)]
 pub struct Rule {
     /// The first stored format that follows the rule.
-    pub since: u8,
+    since: u8,
 }
 
 impl Rule {
@@ -90,22 +93,12 @@ impl Rule {
     /// Pausing or resuming a consumer updates the API level in its metadata.
     pub const PAUSE_SETS_API_LEVEL: Self = Self { since: 2 };
 
-    /// The WAL may have payload files.
-    pub const PAYLOAD_FILES: Self = Self { since: 4 };
-
     /// A consumer may be ordered by key.
     pub const KEY_ORDER: Self = Self { since: 5 };
-
-    /// A checkpoint may have page files.
-    pub const PAGE_FILES: Self = Self { since: 6 };
 
     /// A full `discard: new` stream accepts a delete or purge marker that makes room.
     pub const MARKERS_MAKE_ROOM: Self = Self { since: 7 };
 
-    /// The WAL may have the gaps that overlapping writes leave.
-    pub const OVERLAPPING_WRITES: Self = Self { since: 8 };
-    /// A stream may have its own sync interval.
-    pub const SYNC_INTERVALS: Self = Self { since: 8 };
     /// A watcher starts before its creation is in the log.
     pub const EARLY_WATCHERS: Self = Self { since: 8 };
     /// A lowered `max_msgs_per_subject` removes messages in sequence, instead of subject by subject.
@@ -131,12 +124,6 @@ impl Rule {
     pub const PROGRESS_OUTLASTS_DELIVER_PREFIX: Self = Self { since: 12 };
     /// A publisher's stamp does not count against `max_msg_size`.
     pub const UNCOUNTED_STAMPS: Self = Self { since: 12 };
-
-    /// Returns whether a deployment with this stored format follows the rule.
-    #[inline]
-    pub const fn holds_in(self, store_format: u8) -> bool {
-        store_format >= self.since
-    }
 }
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment.
@@ -213,9 +200,8 @@ mod tests {
     use super::{check_state, Format, PAGED_STATE, STATE, WAL};
 
     #[test]
-    fn entries_keep_their_version_until_a_stored_format_changes_them() {
-        let versions = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12].map(|version| Format::for_store(version) as u8);
-        assert_eq!(versions, [1, 2, 2, 2, 5, 5, 7, 8, 9, 10, 10, 12]);
+    fn no_store_gets_entries_of_a_converted_format() {
+        assert_eq!([1, 3, 5, 11, 12].map(Format::for_store), [Format::V12; 5]);
     }
 
     #[test]

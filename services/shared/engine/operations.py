@@ -318,7 +318,7 @@ class SetMetaId(Operation[None], frozen=True):
 
 
 class SetFormat(Operation[None], frozen=True):
-    """Sets the stored format, which decides how leaders propose entries and whether the WAL may write payload files."""
+    """Sets the stored format, which decides how leaders propose entries and whether WAL writes may overlap."""
 
     version: int
 

@@ -12,8 +12,6 @@ pub(crate) const EARLIEST_NS: i64 = 1_735_689_600 * SECOND_NS;
 pub(super) const TOLERANCE_NS: i64 = 2 * SECOND_NS;
 /// How long a node doubts a step of its clock that no majority confirms.
 pub(crate) const POSTPONEMENT_NS: i64 = 15 * 60 * SECOND_NS;
-/// Before format 12, idle streams wait this long for the clocks of the peers. Earlier releases never send theirs.
-const START_WAIT_NS: i64 = 5 * SECOND_NS;
 /// A node reports that it has not heard enough clocks after this time.
 const SILENCE_NS: i64 = 60 * SECOND_NS;
 /// The readings of the peers vary with the network's delay, so a corrected time follows only larger changes.
@@ -30,8 +28,6 @@ pub(super) struct Evidence {
     pub(super) peers: Vec<i64>,
     /// The number of nodes in the meta group.
     pub(super) members: usize,
-    /// Entries can carry a lag.
-    pub(super) can_postpone: bool,
 }
 
 /// What is wrong with the system clock. The numbers say how far it is ahead.
@@ -79,7 +75,6 @@ pub(super) struct Decision {
     pub(super) time_ns: i64,
     /// Messages age by a time that is this much earlier.
     pub(super) lag_ns: i64,
-    pub(super) may_be_behind: bool,
     pub(super) concern: Option<Concern>,
 }
 
@@ -131,7 +126,7 @@ impl Agreement {
     }
 
     pub(super) fn decide(&mut self, evidence: &Evidence) -> Decision {
-        let Evidence { uptime_ns, system_ns, can_postpone, .. } = *evidence;
+        let Evidence { uptime_ns, system_ns, .. } = *evidence;
         let members = evidence.members.max(evidence.peers.len() + 1);
         if members == 1 {
             self.basis = if self.basis == Basis::Majority { Basis::SystemClock } else { self.basis };
@@ -150,13 +145,10 @@ impl Agreement {
             return self.follow_majority(agreed_ns, evidence);
         }
         let alone = self.decide_alone(evidence);
-        let is_disputed = bounds.is_some() || can_postpone && uptime_ns >= SILENCE_NS;
+        let is_disputed = bounds.is_some() || uptime_ns >= SILENCE_NS;
         let concern = alone.concern.or(is_disputed.then_some(Concern::Unconfirmed));
-        if !can_postpone {
-            return Decision { lag_ns: if uptime_ns < START_WAIT_NS { ENDLESS_NS } else { 0 }, concern, ..alone };
-        }
         let time_ns = bounds.map(|(_, high_ns)| high_ns).or(clocks.last().copied()).unwrap_or(alone.time_ns);
-        Decision { time_ns, lag_ns: bounds.map_or(ENDLESS_NS, |(low_ns, _)| time_ns - low_ns), concern, ..alone }
+        Decision { time_ns, lag_ns: bounds.map_or(ENDLESS_NS, |(low_ns, _)| time_ns - low_ns), concern }
     }
 
     /// Without `agreed_ns`, the time that a majority last agreed on continues.
@@ -168,32 +160,29 @@ impl Agreement {
         let concern = (ahead_ns.abs() > TOLERANCE_NS).then_some(Concern::Outvoted(ahead_ns));
         let time_ns = if concern.is_some() { agreed_ns } else { evidence.system_ns };
         (self.accepted_ns, self.basis, self.doubt) = (time_ns - evidence.uptime_ns, Basis::Majority, None);
-        Decision { time_ns, lag_ns: 0, may_be_behind: false, concern }
+        Decision { time_ns, lag_ns: 0, concern }
     }
 
     fn decide_alone(&mut self, evidence: &Evidence) -> Decision {
-        let Evidence { uptime_ns, system_ns, can_postpone, .. } = *evidence;
+        let Evidence { uptime_ns, system_ns, .. } = *evidence;
         let continued_ns = self.accepted_ns.saturating_add(uptime_ns);
         let (by_ns, is_unset) = (system_ns - continued_ns, self.basis == Basis::Nothing);
         let may_be_behind = uptime_ns < POSTPONEMENT_NS && self.stored_ns > continued_ns + CLOCK_STEP_NS;
-        let lag_ns = if is_unset && can_postpone { ENDLESS_NS } else { 0 };
-        let continued = Decision { time_ns: continued_ns, lag_ns, may_be_behind, concern: Some(Concern::Unset) };
+        let lag_ns = if is_unset { ENDLESS_NS } else { 0 };
+        let continued = Decision { time_ns: continued_ns, lag_ns, concern: Some(Concern::Unset) };
         if system_ns < EARLIEST_NS {
             self.doubt = None;
             return continued;
         }
         self.doubt.take_if(|doubt| (doubt.by_ns - by_ns).abs() > CLOCK_STEP_NS);
         let since_ns = self.doubt.get_or_insert(Doubt { since_ns: uptime_ns, by_ns }).since_ns;
-        if by_ns.abs() <= CLOCK_STEP_NS || uptime_ns >= since_ns + POSTPONEMENT_NS || is_unset && !can_postpone {
+        if by_ns.abs() <= CLOCK_STEP_NS || uptime_ns >= since_ns + POSTPONEMENT_NS {
             (self.accepted_ns, self.basis, self.doubt) = (system_ns - uptime_ns, Basis::SystemClock, None);
             let concern = may_be_behind.then(|| Concern::BehindStore(system_ns - self.stored_ns));
-            return Decision { time_ns: system_ns, lag_ns: 0, may_be_behind, concern };
+            return Decision { time_ns: system_ns, lag_ns: 0, concern };
         }
-        let stepped = Decision { concern: Some(Concern::Stepped(by_ns)), ..continued };
-        match can_postpone {
-            true => Decision { time_ns: continued_ns.max(system_ns), lag_ns: lag_ns.max(by_ns.abs()), ..stepped },
-            false => stepped,
-        }
+        let concern = Some(Concern::Stepped(by_ns));
+        Decision { time_ns: continued_ns.max(system_ns), lag_ns: lag_ns.max(by_ns.abs()), concern }
     }
 }
 
@@ -208,7 +197,7 @@ mod tests {
     fn decide(agreement: &mut Agreement, uptime_ns: i64, members: usize, clocks: &[i64]) -> (i64, Option<i64>) {
         let mut peers: Vec<i64> = clocks.iter().map(|ahead_ns| NOW + uptime_ns + ahead_ns).collect();
         let system_ns = peers.remove(0);
-        let decision = agreement.decide(&Evidence { uptime_ns, system_ns, peers, members, can_postpone: true });
+        let decision = agreement.decide(&Evidence { uptime_ns, system_ns, peers, members });
         let ahead_ns = decision.time_ns - NOW - uptime_ns;
         (ahead_ns, (decision.lag_ns != ENDLESS_NS).then(|| ahead_ns - decision.lag_ns))
     }

@@ -101,7 +101,7 @@ impl NodeClock {
     }
 
     /// Chooses the time, and returns a line for the log if the verdict on the system clock has changed.
-    pub(crate) fn decide(&mut self, members: usize, can_postpone: bool) -> Option<String> {
+    pub(crate) fn decide(&mut self, members: usize) -> Option<String> {
         let offsets = Some(Offsets::measure(self.clock)).filter(|offsets| offsets.error_ns <= PRECISION_NS)?;
         let offset_ns = offsets.system_ns - offsets.boot_ns;
         if disagree(self.offsets.system_ns - self.offsets.boot_ns, offset_ns) {
@@ -110,14 +110,13 @@ impl NodeClock {
         self.offsets = offsets;
         self.decision_due_ns = self.elapsed_ns + DECISION_INTERVAL_NS;
         let (system_ns, peers) = (self.offsets.system_ns + self.elapsed_ns, self.peers.readings(self.boot_ns()));
-        let evidence = Evidence { uptime_ns: self.uptime_ns(), system_ns, peers, members, can_postpone };
+        let evidence = Evidence { uptime_ns: self.uptime_ns(), system_ns, peers, members };
         let decision = self.agreement.decide(&evidence);
         // Each change makes the worker visit all streams.
         let settle = |old: i64, new: i64| if new != 0 && old.abs_diff(new) <= PRECISION_NS as u64 { old } else { new };
         self.wall = WallClock {
             offset_ns: settle(self.wall.offset_ns, decision.time_ns - self.now().timer_ns),
             lag_ns: settle(self.wall.lag_ns, decision.lag_ns),
-            may_be_behind: decision.may_be_behind,
         };
         let previous = std::mem::replace(&mut self.concern, decision.concern);
         (previous.as_ref().map(discriminant) != self.concern.as_ref().map(discriminant))

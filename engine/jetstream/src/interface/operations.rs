@@ -123,7 +123,7 @@ pub enum Operation {
         meta_id: u64,
     },
 
-    /// Sets the stored format, which decides how leaders propose entries and whether the WAL may write payload files.
+    /// Sets the stored format, which decides how leaders propose entries and whether WAL writes may overlap.
     SetFormat {
         version: u8,
     },

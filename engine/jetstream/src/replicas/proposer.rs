@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
-use natsfleet_streams::formats::{Format, Rule};
+use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::{RaftError, Role, SyncRule};
 use natsfleet_streams::stream::ApiError;
 
@@ -42,7 +42,7 @@ impl Proposer {
         Self {
             backlogged: BTreeSet::new(),
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
-            format: Format::V1,
+            format: Format::OLDEST_WRITTEN,
             exchange,
             clock,
             events,
@@ -112,8 +112,7 @@ impl Proposer {
 
     fn append(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, entry: Vec<u8>) {
         let (data, now_ns) = (Arc::new(entry), self.clock.elapsed_ns());
-        let replica = replicas.get(group).filter(|_| self.format.has(Rule::SYNC_INTERVALS));
-        let rule = replica.map_or(SyncRule::ByNode, |replica| replica.stream().sync_rule(&data));
+        let rule = replicas.get(group).map_or(SyncRule::ByNode, |replica| replica.stream().sync_rule(&data));
         let rejected = match raft.propose_with_rule(group, Arc::clone(&data), rule, now_ns) {
             Ok(_) => return,
             Err(rejected) => rejected,

@@ -217,7 +217,7 @@ impl Replica {
         if !self.is_in_memory() {
             self.stream.record_outcome(&mut entry);
         }
-        self.stream.record_clock(&mut entry, format);
+        self.stream.record_clock(&mut entry);
         let mut data = entry.with_format(format).into_bytes();
         if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
             data.shrink_to_fit();

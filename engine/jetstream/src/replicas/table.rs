@@ -15,7 +15,7 @@ use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, QueryReply, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessages};
-use natsfleet_streams::formats::{Format, Rule};
+use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::{Address, ApiError, Effects, InboundKind, OpenBatches, Storage, Stream, SurveyBudget};
 
@@ -372,14 +372,14 @@ impl Replicas {
 
     /// Appends published messages to the stream's next entry without re-encoding them. Returns true if the entry is full.
     pub(crate) fn publish(&mut self, group: u32, batch: &[u8], format: Format) -> bool {
+        debug_assert!(format >= Format::OLDEST_WRITTEN);
         // Only the leader responds.
         let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) else { return false };
         self.to_propose.insert(group);
         let (limits, elsewhere) = (self.batch_quota.limits, self.batch_quota.outside(group));
-        let prepared =
-            format.has(Rule::STRICT_BATCHES).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
+        let prepared = replica.stream_mut().prepare_publishes(batch, limits, elsewhere);
         let entry = replica.open_entry(self.now.wall_ns(), |time_ns| self.buffer_pool.new_entry(batch.len(), time_ns));
-        entry.push_records(&prepared.unwrap_or_default());
+        entry.push_records(&prepared);
         entry.push_publishes(batch);
         replica.is_entry_full()
     }

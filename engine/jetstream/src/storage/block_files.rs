@@ -423,7 +423,7 @@ impl BlockStorage for BlockFiles {
     }
 
     fn page_file_bytes_min(&self) -> Option<usize> {
-        lock(&self.open).has_page_files.then_some(PAGE_FILE_BYTES_MIN)
+        Some(PAGE_FILE_BYTES_MIN)
     }
 
     fn read_bytes_min(&self) -> usize {

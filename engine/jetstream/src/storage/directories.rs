@@ -75,11 +75,6 @@ impl StreamDirs {
         lock(self.cache(0)).index_cache()
     }
 
-    /// Sets whether the checkpoints of all streams may have page files.
-    pub(crate) fn allow_page_files(&self, is_allowed: bool) {
-        self.caches.iter().for_each(|cache| lock(cache).has_page_files = is_allowed);
-    }
-
     fn cache(&self, group: u32) -> &Arc<Mutex<FileCache>> {
         &self.caches[worker_of(group, self.caches.len())]
     }

@@ -37,8 +37,6 @@ pub(crate) struct FileCache {
     background: Arc<Background>,
     indexes: IndexCache,
     failures: Failures,
-    /// Whether the stored format lets checkpoints have page files.
-    pub(super) has_page_files: bool,
 }
 
 impl Default for FileCache {
@@ -51,7 +49,6 @@ impl Default for FileCache {
             background: Arc::default(),
             indexes: IndexCache::new(INDEX_CACHE_BYTES),
             failures: Failures::default(),
-            has_page_files: false,
         }
     }
 }
@@ -60,15 +57,7 @@ impl FileCache {
     /// Returns one of `count` caches that divide this one's capacity, and share its threads and its limit on indexes.
     pub(super) fn part(&self, count: usize, failures: Failures) -> Self {
         let (capacity, background, indexes) = ((self.capacity / count).max(2), self.background(), self.index_cache());
-        Self {
-            files: BTreeMap::new(),
-            capacity,
-            clock: 0,
-            background,
-            indexes,
-            failures,
-            has_page_files: self.has_page_files,
-        }
+        Self { files: BTreeMap::new(), capacity, clock: 0, background, indexes, failures }
     }
 
     /// Returns a unique, increasing ID.

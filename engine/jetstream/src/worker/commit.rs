@@ -72,7 +72,7 @@ impl StreamWorker {
         self.send_packets(&mut ready, now_ns);
         // Send output that does not depend on the fsync first.
         self.replicas.flush_outgoing(&self.exchange);
-        let is_enabled = self.has_payload_files && self.space.is_ample();
+        let is_enabled = self.space.is_ample();
         self.raft.ready_with(now_ns, &mut ready, &mut BlockPlanner { replicas: &mut self.replicas, is_enabled });
         // Peers are waiting for acks of the entries just persisted.
         self.send_packets(&mut ready, now_ns);
@@ -272,7 +272,7 @@ impl StreamWorker {
 /// See `docs/design/storage.md#payload-files`.
 struct BlockPlanner<'a> {
     replicas: &'a mut Replicas,
-    /// The stored format and the free disk space allow payload files.
+    /// The free disk space allows payload files.
     is_enabled: bool,
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use natsfleet_streams::formats::Rule;
 use natsfleet_streams::store::{MemoryBlocks, StorageError};
 use natsfleet_streams::stream::{Effects, OpenError, OpenReport, Storage, Stream, StreamConfig, StreamSetup};
 
@@ -85,16 +84,12 @@ fn consolidate(raft: &mut Raft, stream: &mut Stream<StreamFiles>) -> Result<(), 
     stream.checkpoint().map(drop)
 }
 
-/// Returns the streams to checkpoint at shutdown: the largest, and those in format 1, which a release that skips some
-/// WAL entries may open next. Replaying the WAL for the others is faster than several fsyncs for each of thousands.
+/// Returns the streams to checkpoint at shutdown, which are the largest. Replaying the WAL for the others is faster than
+/// several fsyncs for each of thousands.
 pub(super) fn final_checkpoints(replicas: &Replicas) -> Vec<u32> {
     let mut changed: Vec<_> = replicas.iter().filter(|(_, replica)| replica.needs_checkpoint()).collect();
     changed.sort_unstable_by_key(|(group, replica)| (Reverse(replica.stream().bytes()), *group));
-    let ranked = changed.into_iter().enumerate();
-    let due = ranked.filter(|(rank, (_, replica))| {
-        *rank < FINAL_CHECKPOINTS_MAX || !replica.stream().format().has(Rule::RECORDED_OUTCOMES)
-    });
-    due.map(|(_, (group, _))| group).collect()
+    changed.into_iter().take(FINAL_CHECKPOINTS_MAX).map(|(group, _)| group).collect()
 }
 
 impl Lifecycle {

@@ -33,7 +33,6 @@ use std::time::Duration;
 use natsfleet_core::role_link::stream_input::{self, TRACED_PUBLISH};
 use natsfleet_driver::host::{NextTurn, Turns};
 use natsfleet_driver::steps::Activity;
-use natsfleet_streams::formats::Rule;
 use natsfleet_streams::raft::{MultiRaft, Path, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;
 use natsfleet_streams::stream::InboundKind;
@@ -109,8 +108,6 @@ pub(crate) struct StreamWorker {
     repairs: Repairs,
     reencryption: Reencryption,
     file_checks: FileChecks,
-    /// The cluster was finalized at a stored format that has payload files.
-    has_payload_files: bool,
     dirs: StreamDirs,
     /// Held until it is renewed after the first WAL write.
     stamp: Option<Stamp>,
@@ -196,7 +193,6 @@ impl StreamWorker {
             stall_timer: StallTimer::new(clock),
             checkpoints: Checkpoints::new(&node.directory, wal_size, signals.clone(), clock, Arc::clone(&events)),
             scrubber: Scrubber::new(peers.clone(), signals.clone(), clock, Arc::clone(&events)),
-            has_payload_files: false,
             dirs,
             stamp: Some(stamp),
             state: State::Running,
@@ -309,7 +305,7 @@ impl StreamWorker {
     /// Compares the system clock with those of the other nodes, and passes the result to the streams.
     fn decide_time(&mut self) {
         let members = self.raft.status(META, self.clock.elapsed_ns()).map_or(0, |meta| meta.voters.len());
-        if let Some(text) = self.node_clock.decide(members, self.proposer.format.has(Rule::POSTPONED_AGEING)) {
+        if let Some(text) = self.node_clock.decide(members) {
             self.events.warn(text);
         }
         self.replicas.set_time(self.node_clock.now());

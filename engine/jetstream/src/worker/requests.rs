@@ -3,7 +3,7 @@
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder};
-use natsfleet_streams::formats::{Format, Rule};
+use natsfleet_streams::formats::Format;
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
@@ -166,11 +166,9 @@ impl StreamWorker {
             Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),
 
             Operation::SetFormat { version } => {
-                self.has_payload_files = Rule::PAYLOAD_FILES.holds_in(version);
-                self.raft.allow_overlapping_writes(Rule::OVERLAPPING_WRITES.holds_in(version));
-                self.dirs.allow_page_files(Rule::PAGE_FILES.holds_in(version));
-                self.proposer.format = Format::for_store(version);
-                self.decide_time()
+                // The WAL is written before the store is converted, and an earlier release would end it at a gap.
+                self.raft.allow_overlapping_writes(version >= Format::OLDEST_WRITTEN as u8);
+                self.proposer.format = Format::for_store(version)
             }
             Operation::SetGuarantees { allows_sync_intervals, reads_locally } => {
                 self.raft.forbid_sync_intervals(!allows_sync_intervals);

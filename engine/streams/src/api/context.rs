@@ -17,8 +17,6 @@ pub struct WallClock {
     pub offset_ns: i64,
     /// While the clock is in doubt, messages age and schedules run by a time that is this much earlier.
     pub lag_ns: i64,
-    /// The node has just started, and nothing confirms a time that is earlier than a stream's last entry.
-    pub may_be_behind: bool,
 }
 
 impl WallClock {

@@ -4,7 +4,7 @@ use super::Stream;
 use crate::api::{ClockStep, Effects, WallClock, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, EntryBuilder, RecordKind};
-use crate::formats::{Format, Rule};
+use crate::formats::Rule;
 use crate::store::BlockStorage;
 
 /// A smaller step forward only shortens the duplicate window and the time-outs of batches by that much.
@@ -66,20 +66,14 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
-    /// Completes an entry of this format that the leader is about to propose. It usually adds nothing.
+    /// Completes an entry that the leader is about to propose. It usually adds nothing.
     #[inline]
-    pub fn record_clock(&mut self, entry: &mut EntryBuilder, format: Format) {
+    pub fn record_clock(&mut self, entry: &mut EntryBuilder) {
         let (clock, stepped_ns) = (self.env.clock(), self.leader.take_clock_steps());
         let stepped_ns = if stepped_ns >= RECORDED_STEP_NS_MIN { stepped_ns } else { 0 };
-        if format.has(Rule::POSTPONED_AGEING) {
-            if clock.lag_ns != 0 || stepped_ns != 0 {
-                let fields = [clock.lag_ns, stepped_ns].map(i64::to_le_bytes);
-                entry.push_record(RecordKind::Clock, |body| body.extend_from_slice(fields.as_flattened()));
-            }
-        } else if clock.may_be_behind {
-            // In this format, the stream's messages would age from the earlier timestamp.
-            let time_ns = entry::decode(entry.as_bytes()).map_or(i64::MIN, |(time_ns, _)| time_ns);
-            entry.set_time(time_ns.max(self.env.time_ns()));
+        if clock.lag_ns != 0 || stepped_ns != 0 {
+            let fields = [clock.lag_ns, stepped_ns].map(i64::to_le_bytes);
+            entry.push_record(RecordKind::Clock, |body| body.extend_from_slice(fields.as_flattened()));
         }
     }
 

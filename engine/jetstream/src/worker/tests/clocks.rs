@@ -9,20 +9,18 @@ use natsfleet_streams::stream::InboundKind;
 
 use super::{Cluster, GROUP, META};
 use crate::clock::{EARLIEST_NS, POSTPONEMENT_NS};
-use crate::interface::{Operation, Placement, StreamEvent};
+use crate::interface::{Placement, StreamEvent};
 
 const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 86_400 * SECOND;
 const YEAR: i64 = 365 * DAY;
-const FORMATS: [u8; 2] = [11, 12];
 /// Its `max_age` is a day, and its duplicate window two minutes.
 const CONFIG: &str = r#"{"name":"S","subjects":["a"],"max_age":86400000000000,"duplicate_window":120000000000,
     "allow_msg_ttl":true,"allow_atomic":true}"#;
 
 impl Cluster {
-    fn at_format(count: u32, version: u8) -> (Self, Placement) {
+    fn settled(count: u32) -> (Self, Placement) {
         let (mut cluster, placement) = Self::with(count, CONFIG);
-        (1..=count).for_each(|node| cluster.worker(node).submit(Operation::SetFormat { version }, 0));
         cluster.leader(GROUP);
         cluster.run_for(700);
         (cluster, placement)
@@ -36,10 +34,9 @@ impl Cluster {
         self.wall_ns.load(Ordering::Relaxed) as i64
     }
 
-    fn restart_with_clock(&mut self, node: u32, ahead_ns: i64, placement: &Placement, version: u8) {
+    fn restart_with_clock(&mut self, node: u32, ahead_ns: i64, placement: &Placement) {
         self.set_clock(node, ahead_ns);
         self.restart(node, placement, CONFIG);
-        self.worker(node).submit(Operation::SetFormat { version }, 0);
     }
 
     /// Lets a long time pass on a single node, and runs what has become due.
@@ -78,8 +75,8 @@ impl Cluster {
 
 #[test]
 fn leader_with_a_wrong_clock_uses_the_time_of_the_majority() {
-    for (version, ahead_ns) in [(11, YEAR), (12, YEAR), (11, -YEAR), (12, -YEAR)] {
-        let (mut cluster, _) = Cluster::at_format(3, version);
+    for ahead_ns in [YEAR, -YEAR] {
+        let (mut cluster, _) = Cluster::settled(3);
         cluster.publish_with("Nats-Msg-Id: 1\r\nNats-TTL: 60");
         let leader = cluster.leader(GROUP);
         cluster.set_clock(leader, ahead_ns);
@@ -99,47 +96,42 @@ fn leader_with_a_wrong_clock_uses_the_time_of_the_majority() {
 
 #[test]
 fn peers_vouch_for_the_clock_of_an_unreplicated_stream() {
-    for version in FORMATS {
-        let mut cluster = Cluster::new(3);
-        let voters: Vec<_> = (1..=3).map(|node| cluster.worker(node).peer_id()).collect();
-        for node in 1..=3 {
-            cluster.worker(node).raft.create(META, &voters, 0);
-            cluster.worker(node).submit(Operation::SetFormat { version }, 0);
-        }
-        let placement = Placement { initial_voters: vec![voters[0]], nodes: vec![1], ..Placement::default() };
-        cluster.open(1, &placement, CONFIG);
-        cluster.publish(3, b"");
-        cluster.member(1).is_partitioned = true;
-        cluster.restart_with_clock(1, YEAR, &placement, version);
-        cluster.run_for(2000);
-        assert_eq!(cluster.messages(1), 3);
-        cluster.member(1).is_partitioned = false;
-        cluster.wait_for("the verdict", |cluster| cluster.clock_problem(1).contains("ahead of"));
-        cluster.publish(1, b"");
-        assert_eq!((cluster.messages(1), cluster.stamp_error_s(1)), (4, 0));
+    let mut cluster = Cluster::new(3);
+    let voters: Vec<_> = (1..=3).map(|node| cluster.worker(node).peer_id()).collect();
+    for node in 1..=3 {
+        cluster.worker(node).raft.create(META, &voters, 0);
     }
+    let placement = Placement { initial_voters: vec![voters[0]], nodes: vec![1], ..Placement::default() };
+    cluster.open(1, &placement, CONFIG);
+    cluster.publish(3, b"");
+    cluster.member(1).is_partitioned = true;
+    cluster.restart_with_clock(1, YEAR, &placement);
+    cluster.run_for(2000);
+    assert_eq!(cluster.messages(1), 3);
+    cluster.member(1).is_partitioned = false;
+    cluster.wait_for("the verdict", |cluster| cluster.clock_problem(1).contains("ahead of"));
+    cluster.publish(1, b"");
+    assert_eq!((cluster.messages(1), cluster.stamp_error_s(1)), (4, 0));
 }
 
 #[test]
 fn step_forward_on_a_single_node_postpones_expiry() {
-    for version in FORMATS {
-        let (mut cluster, _) = Cluster::at_format(1, version);
-        cluster.publish(2, b"");
-        cluster.set_clock(1, YEAR);
-        cluster.publish(1, b"");
-        assert!(cluster.clock_problem(1).contains("stepped 31536000 s forward"));
-        cluster.skip(POSTPONEMENT_NS - SECOND);
-        assert_eq!(cluster.messages(1), 3);
-        cluster.skip(SECOND);
-        // From format 12 on, the last message has the new time.
-        assert_eq!((cluster.messages(1), cluster.clock_problem(1)), (u64::from(version >= 12), String::new()));
-    }
+    let (mut cluster, _) = Cluster::settled(1);
+    cluster.publish(2, b"");
+    cluster.set_clock(1, YEAR);
+    cluster.publish(1, b"");
+    assert!(cluster.clock_problem(1).contains("stepped 31536000 s forward"));
+    cluster.skip(POSTPONEMENT_NS - SECOND);
+    assert_eq!(cluster.messages(1), 3);
+    cluster.skip(SECOND);
+    // The last message has the new time.
+    assert_eq!((cluster.messages(1), cluster.clock_problem(1)), (1, String::new()));
 }
 
 #[test]
 fn step_that_is_undone_removes_nothing_and_leaves_no_offset() {
-    for (version, ahead_ns) in [(11, YEAR), (12, YEAR), (11, -YEAR), (12, -YEAR)] {
-        let (mut cluster, _) = Cluster::at_format(1, version);
+    for ahead_ns in [YEAR, -YEAR] {
+        let (mut cluster, _) = Cluster::settled(1);
         cluster.publish_with("Nats-Msg-Id: 1");
         cluster.publish_with("Nats-Batch-Id: b\r\nNats-Batch-Sequence: 1");
         cluster.set_clock(1, ahead_ns);
@@ -151,13 +143,13 @@ fn step_that_is_undone_removes_nothing_and_leaves_no_offset() {
         cluster.publish(1, b"");
         assert_eq!((cluster.messages(1), cluster.stamp_error_s(1), cluster.clock_problem(1)), (4, 0, String::new()));
         cluster.skip(DAY);
-        assert_eq!(cluster.messages(1), if version >= 12 && ahead_ns > 0 { 2 } else { 0 });
+        assert_eq!(cluster.messages(1), if ahead_ns > 0 { 2 } else { 0 });
     }
 }
 
 #[test]
 fn suspended_machine_expires_messages_at_once() {
-    let (mut cluster, _) = Cluster::at_format(1, 12);
+    let (mut cluster, _) = Cluster::settled(1);
     cluster.publish(2, b"");
     cluster.member(1).clock_faults.suspended_ns.store(DAY, Ordering::Relaxed);
     cluster.run_for(5);
@@ -166,17 +158,17 @@ fn suspended_machine_expires_messages_at_once() {
 
 #[test]
 fn start_with_a_clock_that_is_behind_expires_no_earlier_message() {
-    for (version, is_unset) in [(11, true), (12, true), (11, false), (12, false)] {
-        let (mut cluster, placement) = Cluster::at_format(1, version);
+    for is_unset in [true, false] {
+        let (mut cluster, placement) = Cluster::settled(1);
         cluster.publish(2, b"");
         let wrong_ns = if is_unset { 30 * SECOND } else { EARLIEST_NS + DAY };
-        cluster.restart_with_clock(1, wrong_ns - cluster.true_time_ns(), &placement, version);
+        cluster.restart_with_clock(1, wrong_ns - cluster.true_time_ns(), &placement);
         cluster.publish(1, b"");
         assert!(cluster.clock_problem(1).contains(" before "));
         cluster.set_clock(1, 0);
         cluster.skip(POSTPONEMENT_NS);
         cluster.publish(1, b"");
-        assert_eq!((cluster.messages(1), cluster.stamp_error_s(1)), (4, 0), "{version} {is_unset}");
+        assert_eq!((cluster.messages(1), cluster.stamp_error_s(1)), (4, 0), "{is_unset}");
     }
 }
 
@@ -187,7 +179,7 @@ fn waits_take_their_time_whatever_the_clock_does() {
         r#"{"create_consumer":{"name":"idle","config":{"ack_policy":"explicit","inactive_threshold":1000000000}}}"#,
     ];
     for ahead_ns in [3 * SECOND, -3 * SECOND, 90 * SECOND, -90 * SECOND] {
-        let (mut cluster, _) = Cluster::at_format(1, 12);
+        let (mut cluster, _) = Cluster::settled(1);
         cluster.publish(1, b"job");
         consumers.into_iter().zip(7..).for_each(|(consumer, id)| cluster.worker(1).submit_command(consumer, id));
         cluster.run_for(5);
@@ -216,7 +208,7 @@ fn waits_take_their_time_whatever_the_clock_does() {
 
 #[test]
 fn pause_ends_by_the_wall_clock() {
-    let (mut cluster, _) = Cluster::at_format(1, 12);
+    let (mut cluster, _) = Cluster::settled(1);
     cluster.publish(1, b"job");
     // That is an hour after `START_NS`.
     let config = r#"{"ack_policy":"explicit","pause_until":"2027-01-15T09:00:00Z"}"#;
@@ -233,7 +225,7 @@ fn pause_ends_by_the_wall_clock() {
 #[test]
 fn ack_wait_that_began_after_a_step_continues_after_a_restart() {
     for has_checkpoint in [false, true] {
-        let (mut cluster, placement) = Cluster::at_format(1, 12);
+        let (mut cluster, placement) = Cluster::settled(1);
         cluster.set_clock(1, 3600 * SECOND);
         cluster.publish(1, b"job");
         let consumer = r#"{"create_consumer":{"name":"c","config":{"ack_policy":"explicit","ack_wait":60000000000}}}"#;
@@ -245,7 +237,7 @@ fn ack_wait_that_began_after_a_step_continues_after_a_restart() {
         if has_checkpoint {
             cluster.checkpoint(1);
         }
-        cluster.restart_with_clock(1, 3600 * SECOND, &placement, 12);
+        cluster.restart_with_clock(1, 3600 * SECOND, &placement);
         cluster.leader(GROUP);
         cluster.client_send(1, InboundKind::Pull, "c", b"1");
         cluster.skip(20 * SECOND);

@@ -1,7 +1,5 @@
 //! Checkpoints with page files.
 
-use natsfleet_streams::formats::Rule;
-
 use super::*;
 use crate::worker::jobs::UPKEEP_NS;
 
@@ -9,11 +7,10 @@ const CONFIG: &str = r#"{"name":"S","subjects":["a.*"]}"#;
 const SUBJECTS: usize = 20;
 
 /// Returns a single node with two checkpoints of several subjects.
-fn checkpointed(version: u8, keys: Keys) -> (Cluster, Placement) {
+fn checkpointed(keys: Keys) -> (Cluster, Placement) {
     let (mut cluster, placement) = Cluster::with(1, CONFIG);
     cluster.member(1).keys = keys;
     cluster.restart(1, &placement, CONFIG);
-    cluster.worker(1).submit(Operation::SetFormat { version }, 0);
     let node = cluster.leader(GROUP);
     (0..SUBJECTS).for_each(|number| cluster.client_send(node, InboundKind::Publish, &format!("a.{number}"), b""));
     cluster.wait_for("the responses", |cluster| cluster.sent.len() == SUBJECTS);
@@ -49,14 +46,9 @@ fn check_restart(cluster: &mut Cluster, placement: &Placement) {
 }
 
 #[test]
-fn earlier_format_has_no_page_files() {
-    assert!(page_files(&checkpointed(Rule::PAGE_FILES.since - 1, Keys::default()).0).is_empty());
-}
-
-#[test]
 fn damaged_page_files_of_a_running_stream_are_written_again() {
     for (problem, key_ids) in [("missing", &[][..]), ("corrupt", &[]), ("corrupt", &[1])] {
-        let (mut cluster, placement) = checkpointed(Rule::PAGE_FILES.since, keys(key_ids));
+        let (mut cluster, placement) = checkpointed(keys(key_ids));
         assert!(damage_found(&mut cluster).is_empty());
         for path in page_files(&cluster) {
             let mut bytes = fs::read(&path).unwrap();
@@ -74,10 +66,9 @@ fn damaged_page_files_of_a_running_stream_are_written_again() {
 
 #[test]
 fn page_files_are_encrypted_again_with_a_new_key() {
-    let (mut cluster, placement) = checkpointed(Rule::PAGE_FILES.since, keys(&[1]));
+    let (mut cluster, placement) = checkpointed(keys(&[1]));
     cluster.member(1).keys = keys(&[1, 2]);
     cluster.restart(1, &placement, CONFIG);
-    cluster.worker(1).submit(Operation::SetFormat { version: Rule::PAGE_FILES.since }, 0);
     let is_done = |event: &StreamEvent| matches!(event, StreamEvent::IncidentReported { incident, .. } if incident.kind == IncidentKind::Reencrypted);
     cluster.wait_for("the rewrite", |cluster| cluster.member(1).events.iter().any(is_done));
     assert!(damage_found(&mut cluster).is_empty());

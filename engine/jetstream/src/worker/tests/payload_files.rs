@@ -2,8 +2,6 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use natsfleet_streams::formats::Rule;
-
 use super::*;
 
 /// A batch is large enough for one payload file.
@@ -14,11 +12,8 @@ fn payload(seq: usize) -> Vec<u8> {
 }
 
 impl Cluster {
-    fn finalized(count: u32, config: &str) -> (Self, Placement) {
+    fn with_one_payload(count: u32, config: &str) -> (Self, Placement) {
         let (mut cluster, placement) = Self::with(count, config);
-        for node in 1..=count {
-            cluster.worker(node).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since }, 0);
-        }
         cluster.publish_numbered(1..=1);
         (cluster, placement)
     }
@@ -68,7 +63,7 @@ impl Cluster {
 
 #[test]
 fn large_batch_is_written_once_and_replayed_from_its_payload_file() {
-    let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+    let (mut cluster, placement) = Cluster::with_one_payload(1, CONFIG);
     cluster.publish_numbered(2..=BATCH);
     assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
     assert!(cluster.has_on_disk("log", "log", 1) && !cluster.has_on_disk("log", "log", 2));
@@ -85,10 +80,9 @@ fn large_batch_is_written_once_and_replayed_from_its_payload_file() {
 
 #[test]
 fn node_with_a_sync_interval_writes_a_large_batch_once() {
-    let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+    let (mut cluster, placement) = Cluster::with_one_payload(1, CONFIG);
     cluster.sync_interval = Duration::from_secs(120);
     cluster.restart(1, &placement, CONFIG);
-    cluster.worker(1).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since }, 0);
     cluster.expect_payloads(1, 1..=1);
     cluster.publish_numbered(2..=BATCH);
     assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
@@ -100,18 +94,9 @@ fn node_with_a_sync_interval_writes_a_large_batch_once() {
 }
 
 #[test]
-fn store_that_is_not_finalized_gets_no_payload_files() {
-    let (mut cluster, _) = Cluster::with_stream(1);
-    cluster.worker(1).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since - 1 }, 0);
-    cluster.publish_numbered(1..=1);
-    cluster.publish_numbered(2..=BATCH);
-    assert!(cluster.payload_files(1).is_empty() && cluster.has_on_disk("log", "log", 2));
-}
-
-#[test]
 fn batch_with_refused_messages_is_stored_as_usual() {
     let config = r#"{"name":"S","subjects":["a"],"max_msgs":20,"discard":"new"}"#;
-    let (mut cluster, placement) = Cluster::finalized(1, config);
+    let (mut cluster, placement) = Cluster::with_one_payload(1, config);
     cluster.publish_numbered(2..=BATCH);
     assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 0));
     cluster.expect_payloads(1, 1..=20);
@@ -122,7 +107,7 @@ fn batch_with_refused_messages_is_stored_as_usual() {
 
 #[test]
 fn follower_catches_up_from_the_payload_files_of_a_restarted_leader() {
-    let (mut cluster, placement) = Cluster::finalized(3, CONFIG);
+    let (mut cluster, placement) = Cluster::with_one_payload(3, CONFIG);
     let behind = cluster.leader(GROUP) % 3 + 1;
     cluster.kill(behind);
     cluster.publish_numbered(2..=BATCH);
@@ -135,7 +120,7 @@ fn follower_catches_up_from_the_payload_files_of_a_restarted_leader() {
 #[test]
 fn secure_delete_leaves_the_log_readable_and_then_removes_the_payload_file() {
     for crashes in [false, true] {
-        let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+        let (mut cluster, placement) = Cluster::with_one_payload(1, CONFIG);
         cluster.publish_numbered(2..=BATCH);
         cluster.worker(1).submit_command(r#"{"delete_message":{"seq":7}}"#, 7);
         cluster.wait_for("the deletion", |cluster| cluster.messages(1) < BATCH as u64);
@@ -154,7 +139,7 @@ fn secure_delete_leaves_the_log_readable_and_then_removes_the_payload_file() {
 #[test]
 fn replica_with_a_damaged_or_missing_payload_file_recovers_from_the_others() {
     for is_removed in [false, true] {
-        let (mut cluster, placement) = Cluster::finalized(3, CONFIG);
+        let (mut cluster, placement) = Cluster::with_one_payload(3, CONFIG);
         cluster.publish_numbered(2..=BATCH);
         let node = cluster.leader(GROUP);
         cluster.kill(node);
@@ -169,7 +154,7 @@ fn replica_with_a_damaged_or_missing_payload_file_recovers_from_the_others() {
 
 #[test]
 fn single_replica_reports_a_damaged_payload_file() {
-    let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+    let (mut cluster, placement) = Cluster::with_one_payload(1, CONFIG);
     cluster.publish_numbered(2..=BATCH);
     cluster.kill(1);
     let path = cluster.payload_files(1).remove(0);
