@@ -31,25 +31,6 @@ def test_previous_definitions_are_kept_only_in_the_nodes_volume(single_node):
     assert not kept.exists()
 
 
-def test_container_in_which_release_1_1_0_kept_definitions_is_read_and_then_removed(single_node):
-    project, state_file = single_node, single_node.folder / "rolling-upgrade.json"
-    set_variable(project, "first")
-    project.up()
-    set_variable(project, "second")
-    project.rolling_upgrade("--apply")
-    kept = project.volume("n1") / "previous-definitions.json"
-    variable = f"--env=NATSFLEET_PREVIOUS_DEFINITIONS={json.dumps(json.loads(kept.read_text())['services'])}"
-    project.run("docker", "create", f"--name={project.name}-rollback", "--network=none", variable, "natsfleet")
-    kept.unlink()
-    state = json.loads(state_file.read_text())
-    del state["definitions"]
-    state_file.write_text(json.dumps(state))
-    project.rolling_upgrade("--rollback")
-    assert project.containers["n1"].execute("printenv", "OWN").stdout == "first\n"
-    project.rolling_upgrade("--apply")
-    assert project.run("docker", "ps", "--all", "--quiet").split() == [project.container_ids()["n1"][:12]]
-
-
 def test_node_whose_image_is_gone_is_reloaded_but_replaced_only_on_request(single_node):
     project, settings = single_node, single_node.folder / "local/own.conf"
     project.up()

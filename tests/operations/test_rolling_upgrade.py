@@ -14,6 +14,7 @@ import pytest
 
 from services.shared.telemetry.release import PRODUCT_VERSION as OLD
 from services.shared.telemetry.release import STORE_FORMAT_MAX
+from services.shared.wire.stored_formats import UPGRADE_PATHS
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
 from tests.faults.lengths import is_long_run
@@ -149,6 +150,23 @@ def test_broken_build_leaves_cluster_serving(cluster, expect_internal_error):
     nats("publish", "--jetstream", "ORDERS", "meanwhile", server="127.0.0.1:4223")
     assert "replaced 1 node" in roll(cluster, "--rollback")
     assert (versions(), message_count("ORDERS")) == ([OLD] * 3, 2)
+
+
+def test_cluster_of_an_older_release_is_refused_by_the_command_and_by_a_node(host, tmp_path):
+    earlier = derived_build(tmp_path / "earlier", PRODUCT_VERSION="1.1.0", STORE_FORMAT_MIN=11, STORE_FORMAT_MAX=11)
+    program = str(installed_build() / "bin/natsfleet")
+    with plain_cluster(tmp_path, earlier):
+        refusal = roll(tmp_path, "--to", program, fails=True)
+        assert "is release 1.1.0, which is too old" in refusal and UPGRADE_PATHS in refusal
+        assert versions() == ["1.1.0"] * 3
+        processes, node = Processes({}), Node(str(tmp_path / "n1.pid"), "")
+        processes.current_build(node)
+        processes.stop(node)
+        processes.start(node, program)
+        processes.release(node)
+        eventually_blocking(lambda: processes.exit_report(node), within_s=30)
+        refusal = f"runs a release before 1.2.0, so this node cannot join it. {UPGRADE_PATHS}"
+        assert refusal in (tmp_path / "n1.log").read_text()
 
 
 def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import NamedTuple, NotRequired, TypedDict
+from typing import NamedTuple, TypedDict
 
 from services.tools.probe import Response
 
@@ -37,8 +37,6 @@ class BuildInfo(TypedDict):
     version: str
     cluster_protocol: int
     store_format_max: int
-    has_config_summary: NotRequired[bool]
-    """The build has `--summary`, drop-in files and the maintenance socket."""
 
 
 class Tolerances(NamedTuple):

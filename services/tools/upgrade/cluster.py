@@ -23,7 +23,7 @@ class NoAccessError(CommandError):
 class Admin:
     """Runs `natsfleet admin` beside any node where it works.
 
-    Releases up to 1.0.0 have no maintenance socket, and their command may be unable to log in on the client port.
+    It does not work beside a node that has no system account.
     """
 
     def __init__(self, deployment: Deployment, monitors: Monitors, nodes: Sequence[Node]) -> None:
@@ -57,7 +57,7 @@ class Admin:
             output = self._deployment.admin(node, ["check", "--", self._monitors.fetch_name(node)])
         except CommandError as error:
             return str(error)
-        found = re.search(r"server ID is (\w+)", output)  # release 0.2.0 prints no ID
+        found = re.search(r"server ID is (\w+)", output)
         if found and found[1] != self._monitors.fetch_varz(node)["server_id"]:
             raise CommandError(f"NATS_URL leads to another cluster than {node.monitor_url}")
         return ""

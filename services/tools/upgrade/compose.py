@@ -28,7 +28,6 @@ from services.tools.upgrade.deployment import (
     Deployment,
     Node,
     Varz,
-    admin_command,
     names_config,
     run,
     try_run,
@@ -121,7 +120,7 @@ class Compose(Deployment):
         previous |= {name: None for name, service in services.items() if _node_of(service) and name not in running}
         first = self._container(self.nodes()[0].handle)
         if outdated is not None:
-            kept_definitions.remove(outdated, project=self._project.name, image=self._project.find_image(first))
+            kept_definitions.remove(outdated, image=self._project.find_image(first))
         return kept_definitions.keep(previous, first, image=self._project.find_image(first)) if previous else None
 
     def use_previous_definitions(self, kept: KeptDefinitions | None) -> None:
@@ -130,7 +129,7 @@ class Compose(Deployment):
         previous: kept_definitions.Definitions = {}
         if kept is not None:
             container = next(each for each in project.containers().values() if NODE_LABEL in get_labels(each))
-            previous = kept_definitions.read(kept, project=project.name, image=project.find_image(container))
+            previous = kept_definitions.read(kept, image=project.find_image(container))
         # Without kept definitions, a service that has no container was added to the files. A node itself cannot be.
         added = [name for name, each in project.services.items() if _node_of(each) not in ("", name) and kept is None]
         project.aim_at(dict.fromkeys(added) | running | dict(previous))
@@ -161,10 +160,6 @@ class Compose(Deployment):
         """Run the command in the container."""
         return try_run(*self._in_container(node, PRODUCT, "health", argument))
 
-    def local_url(self, node: Node) -> str:
-        """Return the URL within the container."""
-        return f"http://127.0.0.1:{MONITORING_PORT}"
-
     def version(self, node: Node, build: str) -> str:
         """Query the version in a temporary container, or in the node's own if its image is gone."""
         if not has_image(build) and self.current_build(node) == build:
@@ -186,8 +181,8 @@ class Compose(Deployment):
         return outputs[0] if outputs else ""
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin` in the container. An earlier release takes the system credentials from its environment."""
-        return run(*self._in_container(node, *admin_command(PRODUCT, arguments)))
+        """Run `natsfleet admin` in the container."""
+        return run(*self._in_container(node, PRODUCT, "admin", *arguments))
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
         """Run `natsfleet secret` like the service that generates the secrets, because only that may write them."""

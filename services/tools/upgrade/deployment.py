@@ -8,7 +8,6 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias, TypedDict
-from urllib.parse import urlsplit
 
 from services.shared.client.errors import CommandError
 from services.tools.probe import Response
@@ -16,9 +15,8 @@ from services.tools.upgrade.journal import KeptDefinitions
 from services.tools.upgrade.risks import Risk, StorageUse
 
 COMMAND_TIMEOUT_S: Final = 600.0
-CHECK_TIMEOUT_S: Final = 20
 LOCAL_NODE_VARIABLE: Final = "NATSFLEET_LOCAL_NODE"
-"""Makes `natsfleet admin` use a node's maintenance socket. Earlier releases ignore it, and use the client port."""
+"""Makes `natsfleet admin` use a node's maintenance socket."""
 
 Completed: TypeAlias = subprocess.CompletedProcess[str]
 
@@ -36,7 +34,6 @@ class Varz(TypedDict, total=False):
     https_port: int
     http_base_path: str
     http_req_stats: dict[str, int]
-    tls_required: bool
     jetstream: _JetStream
 
 
@@ -86,20 +83,10 @@ class Deployment(ABC):
     def health(self, node: Node, argument: str) -> Completed:
         """Run `natsfleet health` beside the node, as its user."""
 
-    def local_url(self, node: Node) -> str:
-        """Return the likely monitoring URL on the node's own host."""
-        url = urlsplit(node.monitor_url)
-        return url._replace(netloc=f"127.0.0.1:{url.port}" if url.port else "127.0.0.1").geturl()
-
-    def read_page(self, node: Node, path: str, *, url: str = "") -> Response:
-        """Read a JSON page, or the metrics, of the node's monitoring port beside the node, where that needs no login.
-
-        Up to release 1.1.0, the command cannot find the page itself. It gets `url`, and counts as a local program.
-        """
+    def read_page(self, node: Node, path: str) -> Response:
+        """Read a JSON page, or the metrics, of the node's monitoring port beside the node, where that needs no login."""
         try:
             result = self.health(node, f"--page={path}")
-            if "unrecognized arguments: --page" in result.stderr:
-                result = self.health(node, url or self.local_url(node) + path)
         except CommandError as error:
             return Response(0, str(error))
         if result.stdout.startswith(("{", "# HELP")):
@@ -116,7 +103,7 @@ class Deployment(ABC):
 
     @abstractmethod
     def check_config(self, node: Node, build: str, flag: str) -> str:
-        """Let the build check the node's configuration with `-t` or `--summary`, and return its output."""
+        """Let the build check the node's configuration with this flag, and return its output."""
 
     @abstractmethod
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
@@ -178,12 +165,6 @@ class Deployment(ABC):
 def names_config(arguments: Sequence[str]) -> bool:
     """Return whether a server's arguments name a configuration file, without which `-t` has nothing to check."""
     return any(word.startswith("-") and word.lstrip("-").partition("=")[0] in ("c", "config") for word in arguments)
-
-
-def admin_command(program: str, arguments: Sequence[str]) -> list[str]:
-    """Return the command line of `natsfleet admin`. In release 0.2.0, `check` hangs after a failed TLS handshake."""
-    deadline = ["timeout", str(CHECK_TIMEOUT_S)] if arguments[0] == "check" else []
-    return [*deadline, program, "admin", *arguments]
 
 
 def run(

@@ -46,19 +46,17 @@ def parse_listeners(tables: str, descriptors: Iterable[str]) -> list[Listener]:
     return listeners
 
 
-def check_owner(node: Node, varz: Varz, listeners: Iterable[Listener], fetch_on_host: Callable[[str], str]) -> None:
+def check_owner(node: Node, varz: Varz, listeners: Iterable[Listener], fetch_on_host: Callable[[], str]) -> None:
     """Raise CommandError unless the server that has sent `varz` is the one that has these sockets.
 
     The URL may lead through a proxy, and nodes on other hosts use the same port. So the process's own monitoring port
     is asked for its server ID, unless that is HTTPS, whose certificate is not valid for a local address.
     """
     port = varz.get("http_port") or varz.get("https_port")
-    if (own := next((each for each in listeners if each.port == port), None)) is None:
+    if all(each.port != port for each in listeners):
         raise mismatch(node, varz)
-    if varz.get("http_port"):
-        path = f"/{varz.get('http_base_path', '').strip('/')}".rstrip("/")
-        if parse_varz(fetch_on_host(f"http://{own.host}:{own.port}{path}/varz")).get("server_id") != varz["server_id"]:
-            raise mismatch(node, varz)
+    if varz.get("http_port") and parse_varz(fetch_on_host()).get("server_id") != varz["server_id"]:
+        raise mismatch(node, varz)
 
 
 def mismatch(node: Node, varz: Varz) -> CommandError:

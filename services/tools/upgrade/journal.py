@@ -9,11 +9,10 @@ from typing import Final, NotRequired, TypedDict
 from services.shared.client.errors import CommandError
 from services.shared.files.atomic_write import write_atomically
 
-_ADDED_LATER: Final = (
+_OPTIONAL_FIELDS: Final = (
     *("targets", "restarts", "files", "definitions", "is_final"),
     *("secret", "secret_step", "secret_directories"),
 )
-"""The fields that the state file of release 1.0.0 lacks."""
 
 
 class Keeper(TypedDict):
@@ -46,7 +45,7 @@ class KeptFile(TypedDict):
 
 
 class KeptDefinitions(TypedDict):
-    """Where the compose definitions before the last change are. Release 1.1.0 has used a container, and no `volume`."""
+    """Where the compose definitions before the last change are."""
 
     volume: str
     digest: str
@@ -81,10 +80,8 @@ class Journal:
                 saved = json.loads(path.read_bytes())
                 self.previous, self.replacing = saved["previous"], saved["replacing"]
                 self.is_finished, self.launches = saved["is_finished"], saved["launches"]
-                for name in ("resolved", *_ADDED_LATER):
+                for name in ("resolved", *_OPTIONAL_FIELDS):
                     setattr(self, name, saved.get(name, getattr(self, name)))
-                if saved.get("has_definitions") and self.definitions is None:
-                    self.definitions = KeptDefinitions(volume="", digest="")
             except (ValueError, KeyError, TypeError) as error:
                 raise CommandError(f"{path} is not the state file of a rolling upgrade: {error}") from None
 
@@ -97,7 +94,5 @@ class Journal:
             "is_finished": self.is_finished,
             "resolved": {} if self.is_finished else self.resolved,
             "launches": {} if self.is_finished else launches,
-            # Without this, the command of release 1.1.0 would roll back the images alone, and report success.
-            "has_definitions": self.definitions is not None,
-        } | {name: getattr(self, name) for name in _ADDED_LATER}
+        } | {name: getattr(self, name) for name in _OPTIONAL_FIELDS}
         write_atomically(str(self._path), json.dumps(saved, indent=2).encode())

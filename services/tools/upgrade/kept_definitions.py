@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from services.shared.client.errors import CommandError
 from services.tools.upgrade.compose_definition import Container, Service
-from services.tools.upgrade.deployment import run, try_run
+from services.tools.upgrade.deployment import run
 from services.tools.upgrade.journal import KeptDefinitions
 
 Definitions: TypeAlias = Mapping[str, Service | None]
@@ -42,34 +42,21 @@ def keep(definitions: Definitions, container: Container, *, image: str) -> KeptD
     return KeptDefinitions(volume=volume, digest=_digest(text))
 
 
-def read(kept: KeptDefinitions, *, project: str, image: str) -> Definitions:
+def read(kept: KeptDefinitions, *, image: str) -> Definitions:
     """Return the definitions that `keep` has written. Raise CommandError if they are gone or have been changed."""
-    definitions: Definitions
     try:
-        if not kept["volume"]:
-            [container] = json.loads(run("docker", "container", "inspect", _name_keeper(project)))
-            definitions = json.loads(_read_variables(container)[_VARIABLE])
-            return definitions
         text = _run_script(f"cat {_FILE}", kept["volume"], image=image)
     except CommandError as error:
         raise CommandError(f"cannot read the previous definitions: {error}\n{_ADVICE}") from None
     if _digest(text) != kept["digest"]:
         raise CommandError(f"the previous definitions in the volume {kept['volume']} have been changed. {_ADVICE}")
-    definitions = json.loads(text)["services"]
+    definitions: Definitions = json.loads(text)["services"]
     return definitions
 
 
-def remove(kept: KeptDefinitions, *, project: str, image: str) -> None:
+def remove(kept: KeptDefinitions, *, image: str) -> None:
     """Delete the definitions of an earlier change, unless they are gone already."""
-    if kept["volume"]:
-        _run_script(f"rm -f {_FILE}", kept["volume"], image=image)
-    elif try_run("docker", "container", "inspect", _name_keeper(project)).returncode == 0:
-        run("docker", "rm", "--volumes", _name_keeper(project))
-
-
-def _name_keeper(project: str) -> str:
-    """Release 1.1.0 has kept the definitions in the environment of this container."""
-    return f"{project}-rollback"
+    _run_script(f"rm -f {_FILE}", kept["volume"], image=image)
 
 
 def _digest(text: str) -> str:

@@ -39,7 +39,6 @@ class ConfigChanges(TypedDict):
     running: Summary
     wanted: Summary | None
     in_use: list[str]
-    drop_ins: list[str]
 
 
 class Step(NamedTuple):
@@ -66,16 +65,21 @@ class Planner:
         self._tolerances = tolerances
         self._builds: dict[str, BuildInfo] = {}
 
-    def fetch_changes(self, node: Node, build: str) -> ConfigChanges | None:
-        """Return how a running node's configuration differs from its files, or None if its build cannot tell."""
-        if not self._describe(node, build).get("has_config_summary"):
-            return None
+    def fetch_changes(self, node: Node) -> ConfigChanges:
+        """Return how a running node's configuration differs from its files."""
         changes: ConfigChanges = json.loads(self._deployment.admin(node, ["changes", "--json", "--contents"]))
         return changes
+
+    def check_release(self, node: Node, build: str) -> None:
+        """Raise BuildError if the build is older than the previous release."""
+        described = self._describe(node, build)
+        if described["store_format_max"] < STORE_FORMAT_MIN:
+            raise BuildError(f"{build} is release {described['version']}, which is too old. {UPGRADE_PATHS}")
 
     def check_build(self, node: Node, build: str) -> None:
         """Raise BuildError unless the build can join the running nodes."""
         self.check_build_exists(build)
+        self.check_release(node, build)
         for other in self._nodes:
             if reason := check_build_compatible(self._describe(node, build), self._monitors.fetch_verdict(other)):
                 raise BuildError(f"refusing {build}: {reason}")
@@ -110,23 +114,15 @@ class Planner:
     def add_settings(self, step: Step, current: str | None) -> Step:
         """Complete a step with the changes of the node's configuration. Raise BuildError if the node rejects it."""
         node = step.node
-        changes = None if current is None else self.fetch_changes(node, current)
-        if changes is None:
-            varz = self._monitors.fetch_varz(node) if current else {}
-            running = Summary(requires_tls=True) if varz.get("tls_required") else Summary()
-            wanted = self._check_config(step) if step.is_restart else running
-            if step.is_restart and not self._describe(node, step.build).get("has_config_summary"):
-                step = step._replace(
-                    reasons=[*step.reasons, "that build reads no drop-in files, such as those in `local`"]
-                )
-            return step._replace(risks=step.risks + compare_summaries(running, wanted or running, needs_restart=True))
+        if current is None:
+            self._check_config(step)
+            return step
+        changes = self.fetch_changes(node)
         running, reasons, risks = changes["running"], list(step.reasons), list(step.risks)
         if step.is_restart:
             # The running node cannot judge files that depend on the new build, variables or mounts.
             reasons += [f"changed: {', '.join(changes['paths'])}"] * bool(changes["paths"])
             wanted = self._check_config(step)
-            if changes["drop_ins"] and not self._describe(node, step.build).get("has_config_summary"):
-                risks.append(Risk("NATSFLEET_CONFIG_DIR", f"that build would ignore {', '.join(changes['drop_ins'])}"))
         elif changes["action"] == "invalid":
             raise BuildError(f"{node.handle} rejects its configuration: {changes['reason']}")
         else:
@@ -145,14 +141,13 @@ class Planner:
     def _check_config(self, step: Step) -> Summary | None:
         if self._tolerances.unchecked_config:
             return None
-        has_summary = self._describe(step.node, step.build).get("has_config_summary")
         try:
-            output = self._deployment.check_config(step.node, step.build, "--summary" if has_summary else "-t")
+            output = self._deployment.check_config(step.node, step.build, "--summary")
         except CommandError as error:
             text = f"{step.build} did not start, or rejects the configuration of {step.node.handle}: {error}"
             is_running = self._deployment.checks_in_running_environment
             raise BuildError(explain_missing_variable(text) if is_running else text) from None
-        return json.loads(output.splitlines()[-1]) if has_summary and output else None
+        return json.loads(output.splitlines()[-1]) if output else None
 
     def _describe(self, node: Node, build: str) -> BuildInfo:
         key = f"{self._deployment.host(node)} {build}"
@@ -163,6 +158,4 @@ class Planner:
                 raise BuildError(str(error)) from None
             except ValueError:
                 raise BuildError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
-        if (described := self._builds[key])["store_format_max"] < STORE_FORMAT_MIN:
-            raise BuildError(f"{build} is release {described['version']}, which is too old. {UPGRADE_PATHS}")
-        return described
+        return self._builds[key]

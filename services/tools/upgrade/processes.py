@@ -22,7 +22,6 @@ from services.tools.upgrade.deployment import (
     Deployment,
     Node,
     Varz,
-    admin_command,
     names_config,
     run,
     try_run,
@@ -75,7 +74,7 @@ class Processes(Deployment):
                 descriptors.append(os.readlink(link))
         tables = "".join(path.read_text() for path in (proc / "net").glob("tcp*"))
         listeners = parse_listeners(tables, descriptors)
-        check_owner(node, varz, listeners, lambda url: self.read_page(node, "/varz", url=url).text)
+        check_owner(node, varz, listeners, lambda: self.read_page(node, "/varz").text)
 
     def health(self, node: Node, argument: str) -> Completed:
         """Run the command of the build that the process runs."""
@@ -99,10 +98,10 @@ class Processes(Deployment):
         return run(build, *launch["arguments"], flag, environment=launch["environment"], directory=launch["directory"])
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin`. An earlier release takes this shell's NATS variables, falling back to the node's."""
+        """Run `natsfleet admin`."""
         launch = self._launch(node)
         environment = launch["environment"] | dict(os.environ) | {LOCAL_NODE_VARIABLE: str(_read_pid(node))}
-        return run(*admin_command(launch["build"], arguments), environment=environment)
+        return run(launch["build"], "admin", *arguments, environment=environment)
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
         """Run `natsfleet secret`."""

@@ -13,7 +13,7 @@ class Risk(NamedTuple):
 
 
 class Summary(TypedDict, total=False):
-    """The output of `natsfleet server --summary`. Of a node of release 1.0.0 or earlier, only a part is known."""
+    """The output of `natsfleet server --summary`."""
 
     server_name: str
     store_dir: str

@@ -71,7 +71,7 @@ class Rollout:
         if is_new or not journal.restarts:
             journal.restarts = [node.handle for node in self.nodes if restarts]
         try:
-            steps = self.plan(current, targets, needs_settings=build is None)
+            steps = self.plan(current, targets)
             if steps and not dry_run:
                 self._record(current, steps, is_new=is_new)
             return self.execute(steps, targets, dry_run=dry_run)
@@ -174,6 +174,7 @@ class Rollout:
                 ) from None
         for node in nodes:
             current[node] = self._deployment.current_build(node)
+            self.planner.check_release(node, current[node])
             self.monitors.check_url(node, may_have_moved=not is_new_change)
         return current
 
@@ -182,10 +183,9 @@ class Rollout:
         current: Mapping[Node, str],
         targets: Mapping[Node, str],
         *,
-        needs_settings: bool = False,
         is_rollback: bool = False,
     ) -> list[Step]:
-        """Show and check the steps to the targets. `needs_settings` demands nodes that can compare their settings."""
+        """Show and check the steps to the targets."""
         planner, restarts = self.planner, self._journal.restarts
         steps = [
             planner.compare(node, current.get(node), targets[node], must_restart=node.handle in restarts)
@@ -198,11 +198,6 @@ class Rollout:
                 planner.check_finalized(step.node)
             if step.is_restart:
                 planner.check_build(step.node, step.build)
-            elif needs_settings and planner.fetch_changes(step.node, step.build) is None:
-                raise CommandError(
-                    f"{step.node.handle} runs release 1.0.0 or an earlier one, which cannot tell whether its settings "
-                    "have changed; upgrade it, or add --restart"
-                )
         steps = [planner.add_settings(step, current.get(step.node)) for step in steps]
         self._refuse_risks(steps, is_rollback=is_rollback)
         steps = [step for step in steps if step.reasons]

@@ -113,14 +113,14 @@ class SecretChange:
         if not journal.is_finished or journal.secret_step not in ("", "done", "retired"):
             raise CommandError("the last change is unfinished; resume it or roll it back first")
         current = rollout.preflight()
-        if rollout.plan(current, current, needs_settings=True):
+        if rollout.plan(current, current):
             raise CommandError("those changes are waiting; roll them out with --apply first")
-        journal.secret_directories = {node.handle: self._find_directory(node, build) for node, build in current.items()}
+        journal.secret_directories = {node.handle: self._find_directory(node) for node in current}
         journal.targets = {node.handle: build for node, build in current.items()}
 
-    def _find_directory(self, node: Node, build: str) -> str:
-        changes = self._rollout.planner.fetch_changes(node, build)
-        for path in map(PurePath, changes["in_use"] if changes else ()):
+    def _find_directory(self, node: Node) -> str:
+        changes = self._rollout.planner.fetch_changes(node)
+        for path in map(PurePath, changes["in_use"]):
             if path.match("secrets/routes.conf"):
                 return str(path.parents[1])
         raise CommandError(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
 from collections.abc import Sequence
 from typing import Final
@@ -16,7 +15,6 @@ from services.tools.upgrade.deployment import (
     Deployment,
     Node,
     Varz,
-    admin_command,
     names_config,
     run,
     try_run,
@@ -83,10 +81,10 @@ class Systemd(Deployment):
         tables = self._run(node, "find", f"{proc}/net/", "-maxdepth", "1", "-name", "tcp*", "-exec", "cat", "{}", "+")
         descriptors = self._run(node, "find", f"{proc}/fd", "-ignore_readdir_race", "-printf", "%l\\n").splitlines()
         listeners = parse_listeners(tables, descriptors)
-        check_owner(node, varz, listeners, lambda url: self.read_page(node, "/varz", url=url).text)
+        check_owner(node, varz, listeners, lambda: self.read_page(node, "/varz").text)
 
     def health(self, node: Node, argument: str) -> Completed:
-        """Run the command like the unit's main process, because release 1.1.0 admits only its own user."""
+        """Run the command like the unit's main process."""
         if (pid := self._show(node, "MainPID")) == "0":
             raise CommandError(f"{node.handle} is not running")
         link = self._link(node)
@@ -112,14 +110,9 @@ class Systemd(Deployment):
         return self._run(node, f"{build}/bin/python", "-I", "-", pid, *command, stdin=_RUN_AS_PROCESS)
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin`. An earlier release takes this shell's NATS variables, whose paths are the host's."""
-        variables = {name: value for name, value in os.environ.items() if re.fullmatch(r"NATS_\w+", name, re.ASCII)}
-        variables[LOCAL_NODE_VARIABLE] = self._show(node, "MainPID")
-        # Use stdin, since NATS_URL may hold a password and arguments are visible to other users.
-        script = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
-        return self._run(
-            node, "sh", stdin=script + shlex.join(admin_command(f"{self._link(node)}/bin/natsfleet", arguments))
-        )
+        """Run `natsfleet admin` on the node's host."""
+        variable = f"{LOCAL_NODE_VARIABLE}={self._show(node, 'MainPID')}"
+        return self._run(node, "env", variable, f"{self._link(node)}/bin/natsfleet", "admin", *arguments)
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
         """Run `natsfleet secret` on the node's host."""
