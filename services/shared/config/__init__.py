@@ -1,7 +1,7 @@
 """Configuration loading. `load` is the entry point for startup, reload and `-t`.
 
 - `syntax`: parses nats.conf into a map of values with source positions.
-- `fallbacks`: chooses how to read repeated blocks and JSON.
+- `fallbacks`: chooses how to read JSON.
 - `schema`: converts that map to options and collects errors.
 - `options`: the frozen option records.
 - `jwt`: converts account JWTs to account options.

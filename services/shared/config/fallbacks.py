@@ -1,13 +1,12 @@
-"""Chooses how to read a file whose meaning depends on merged blocks or on JSON.
+"""Chooses how to read a file whose meaning depends on JSON.
 
-Earlier releases merged no blocks and read JSON as nats.conf. A file that is valid only that way must keep starting, so
-the node falls back to that reading, as far as necessary and with a warning. Each fallback has a name: that of a merge
-which is left out, or `NOT_AS_JSON`. No fallback accepts `null` as a password.
+nats-server reads JSON as nats.conf. A file that is valid only that way must start, so the node falls back to that
+reading with a warning. The name of this fallback is `NOT_AS_JSON`. It does not accept `null` as a password.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Final, NamedTuple, TypeVar
 
 from services.shared.config.drop_ins import overlay
@@ -81,51 +80,33 @@ class ParsedFile:
         Both callbacks raise ConfigError. If there is no choice or no reading passes, the preferred one is built unchecked.
         """
 
-        def attempt(reading: Reading) -> Result:
-            result = build(reading)
+        def attempt(tree: _Tree) -> Result:
+            result = build(self._read(tree))
             check(result)
             return result
 
         preferred = self._preferred
         literal = self._literal if allowed is None or NOT_AS_JSON in allowed else None
-        if isinstance(preferred, _Tree) and literal is None and not _optional_merges(preferred, allowed):
-            return build(self._read(preferred, {}))
+        if isinstance(preferred, _Tree) and literal is None:
+            return build(self._read(preferred))
         try:
             if isinstance(preferred, ParseError):
                 raise preferred
-            return self._load_tree(preferred, attempt, allowed)
+            return attempt(preferred)
         except ConfigError as error:
-            reason = _describe(error, otherwise="its options would not be valid")
+            reason = _describe(error)
         if literal is not None:
             warning = f"{self._path}: JSON is read as nats-server reads it, because {reason}"
             try:
-                return self._load_tree(_Tree(literal.config, (warning, *literal.warnings)), attempt, allowed)
+                return attempt(_Tree(literal.config, (warning, *literal.warnings)))
             except ConfigError:
                 pass  # The error of the preferred reading is the one to report.
         if isinstance(preferred, ParseError):
             raise preferred
-        return build(self._read(preferred, {}))
+        return build(self._read(preferred))
 
-    def _load_tree(self, tree: _Tree, attempt: Callable[[Reading], Result], allowed: Container[str] | None) -> Result:
-        """Make as many merges as are valid. Raise ConfigError if the file is invalid even without them."""
-        merges = _optional_merges(tree, allowed)
-        try:
-            return attempt(self._read(tree, {}))
-        except ConfigError:
-            if not merges:
-                raise
-        left_out = dict.fromkeys(merges, "it has not been tried")
-        attempt(self._read(tree, left_out))
-        for merge in merges:
-            del left_out[merge]
-            try:
-                attempt(self._read(tree, left_out))
-            except ConfigError as error:
-                left_out[merge] = _describe(error, otherwise="it is not valid; write one block to see the error")
-        return attempt(self._read(tree, left_out))
-
-    def _read(self, tree: _Tree, left_out: Mapping[str, str]) -> Reading:
-        merged = merge_blocks(tree.config, left_out=left_out)
+    def _read(self, tree: _Tree) -> Reading:
+        merged = merge_blocks(tree.config)
         is_preferred = tree is self._preferred
         config = overlay(merged.config, (each.config for each in self._drop_ins))
         warnings = (*tree.warnings, *(text for each in self._drop_ins for text in each.warnings))
@@ -134,15 +115,15 @@ class ParsedFile:
             digest=self._digest,
             syntax_warnings=warnings,
             warnings=(*warnings, *merged.warnings, *find_replacements(config)),
-            fallbacks=frozenset(left_out if is_preferred else (*left_out, NOT_AS_JSON)),
+            fallbacks=frozenset() if is_preferred else frozenset({NOT_AS_JSON}),
         )
 
 
 def _parse_drop_in(path: str, environ: Mapping[str, str], read_file: ReadFile) -> _Tree:
-    """Drop-ins have no fallbacks, because no earlier release has read them."""
+    """Drop-ins have no fallbacks, because nats-server does not read them."""
     notes, text = ParseNotes(), read_text(path, read_file)
     try:
-        merged = merge_blocks(parse(text, file=path, environ=environ, read_file=read_file, notes=notes), left_out={})
+        merged = merge_blocks(parse(text, file=path, environ=environ, read_file=read_file, notes=notes))
     except ParseError as error:
         raise ParseError(f"{path}: {error}") from None
     return _Tree(merged.config, (*notes.warnings, *merged.warnings))
@@ -152,11 +133,6 @@ def _is_same_tree(tree: _Tree, other: _Tree | ParseError) -> bool:
     return tree is other or (isinstance(other, _Tree) and is_same_data(tree.config, other.config))
 
 
-def _optional_merges(tree: _Tree, allowed: Container[str] | None) -> list[str]:
-    merges: Iterable[str] = dict.fromkeys(merge_blocks(tree.config, left_out={}).merges)
-    return [merge for merge in merges if allowed is None or merge in allowed]
-
-
-def _describe(error: ConfigError, *, otherwise: str) -> str:
+def _describe(error: ConfigError) -> str:
     """Return the reason for a fallback. The errors of single options may quote their values, so they are not used."""
-    return otherwise if isinstance(error, InvalidOptionsError) else f"of this error: {error}"
+    return "its options would not be valid" if isinstance(error, InvalidOptionsError) else f"of this error: {error}"

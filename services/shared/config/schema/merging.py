@@ -2,17 +2,13 @@
 
 `fleet` blocks merge at every depth. nats-server keeps only the last of two blocks with the same key, but applies both if
 they are spelled differently, such as `leafnodes` and `leaf`.
-
-Each merge has a name by which it can be left out (see `fallbacks`). Only the last block then counts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from services.shared.config.options.node import FleetOptions
-from services.shared.config.syntax.parser import is_same_data
 from services.shared.config.syntax.values import ConfigMap, Value
 from services.shared.wire.quote import quote
 
@@ -26,18 +22,14 @@ CUMULATIVE_BLOCKS: Final = (
     ("websocket", "ws"),
     ("mqtt",),
 )
-_UNKNOWN_FLEET_KEYS: Final = "fleet"
-_DECLARATIONS: Final = ("streams", "buckets", "edge")
-"""Their merges cannot be left out, because no release has had them without merging them."""
 _MAPS_OF_NAMES: Final = ("streams", "buckets", "metadata", "groups", "sites")
 """The blocks in `fleet` whose keys are no options, so that their letter case matters."""
 
 
 class MergedConfig(NamedTuple):
-    """The file with its blocks merged. `merges` names those that make a difference, whether left out or not."""
+    """The file with its blocks merged."""
 
     config: ConfigMap
-    merges: list[str]
     warnings: list[str]
 
 
@@ -46,16 +38,16 @@ class _Definition(NamedTuple):
     value: Value
 
 
-def merge_blocks(config: ConfigMap, *, left_out: Mapping[str, str]) -> MergedConfig:
-    """Merge repeated blocks without modifying `config`. `left_out` gives the reason for each merge to leave out."""
-    merged = MergedConfig(dict(config), [], [])
+def merge_blocks(config: ConfigMap) -> MergedConfig:
+    """Merge repeated blocks without modifying `config`."""
+    merged = MergedConfig(dict(config), [])
     for names in CUMULATIVE_BLOCKS:
-        _merge_spellings(merged, names, reason=left_out.get(names[0], ""))
-    _merge_fleet(merged, left_out)
+        _merge_spellings(merged, names)
+    _merge_fleet(merged)
     return merged
 
 
-def _merge_spellings(merged: MergedConfig, names: tuple[str, ...], *, reason: str) -> None:
+def _merge_spellings(merged: MergedConfig, names: tuple[str, ...]) -> None:
     blocks = [
         _Definition(key, value)
         for key, value in merged.config.items()
@@ -63,15 +55,11 @@ def _merge_spellings(merged: MergedConfig, names: tuple[str, ...], *, reason: st
     ]
     if len(blocks) < 2:
         return
-    merged.merges.append(names[0])
     last = blocks[-1]
-    outcome = f"cannot be merged with it, because {reason}" if reason else "is merged with it"
     merged.warnings.extend(
-        f"{last.value.at}: {quote(last.key)} repeats the block at {block.value.at} and {outcome}"
+        f"{last.value.at}: {quote(last.key)} repeats the block at {block.value.at} and is merged with it"
         for block in blocks[:-1]
     )
-    if reason:
-        return
     groups: dict[str, list[Value]] = {}
     for block in blocks:
         del merged.config[block.key]
@@ -82,7 +70,7 @@ def _merge_spellings(merged: MergedConfig, names: tuple[str, ...], *, reason: st
     merged.config[last.key] = combined
 
 
-def _merge_fleet(merged: MergedConfig, left_out: Mapping[str, str]) -> None:
+def _merge_fleet(merged: MergedConfig) -> None:
     spellings = {key: value for key, value in merged.config.items() if key.lower() == "fleet"}
     if not spellings:
         return
@@ -90,33 +78,9 @@ def _merge_fleet(merged: MergedConfig, left_out: Mapping[str, str]) -> None:
     key, fleet = _merge_deeply(_definitions(Value(spellings, last.at)))
     if not isinstance(fleet.data, dict) or not isinstance(last.data, dict):
         return
-    own: dict[str, ConfigMap] = {}
-    for name, value in last.data.items():
-        own.setdefault(name.lower(), {})[name] = value
-    options: ConfigMap = {}
-    for name, value in fleet.data.items():
-        is_known = name.lower() in FleetOptions.__struct_fields__
-        merge = f"fleet.{name.lower()}" if is_known else _UNKNOWN_FLEET_KEYS
-        unmerged = own.get(name.lower(), {})
-        differs = name not in unmerged or len(unmerged) > 1 or not is_same_data(unmerged[name].data, value.data)
-        if differs and name.lower() not in _DECLARATIONS:
-            merged.merges.append(merge)
-        if differs and merge in left_out:
-            options |= unmerged
-            if is_known or not value.referenced:
-                reason = left_out[merge] if is_known else "it is not an option of the fleet block"
-                merged.warnings.append(_describe_left_out(name, value, is_in_last=bool(unmerged), reason=reason))
-        else:
-            options[name] = value
     for spelling in spellings:
         del merged.config[spelling]
-    fleet.data = options
     merged.config[key] = fleet
-
-
-def _describe_left_out(key: str, value: Value, *, is_in_last: bool, reason: str) -> str:
-    outcome = "is not merged with its other definitions" if is_in_last else "is ignored"
-    return f"{value.at}: {quote(key)} {outcome}, because {reason}"
 
 
 def _definitions(block: Value) -> list[_Definition]:

@@ -6,10 +6,9 @@ import pytest
 
 from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import reload_options
 from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
 from services.shared.config.validation import validate_options
-from tests.kit.config_files import FILE, load, make_file_reader, options
+from tests.kit.config_files import FILE, load, options
 from tests.kit.config_tables import tls_files
 
 SECRET = "a-secret-of-some-length"
@@ -129,26 +128,18 @@ def test_two_spellings_of_a_block_add_up_as_in_nats_server() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "warning"),
+    ("text", "cause"),
     [
-        ("fleet { typo: @ }", '1:8: "typo" is ignored, because it is not an option of the fleet block'),
-        ("fleet { routers: 100 }", '1:8: "routers" is ignored, because it is not valid'),
-        ("fleet { role_link { address: @ } }", '1:8: "role_link" is ignored, because it is not valid'),
-        ("fleet { restrict_reads: X }", 'because of this error: fleet restrict_reads names the unknown account "X"'),
+        ("fleet { typo: 1 }", 'unknown field "typo"'),
+        ("fleet { routers: 100 }", "1:8: routers must be 1 to 64"),
+        ("fleet { restrict_reads: X }", 'fleet restrict_reads names the unknown account "X"'),
         ("fleet { routers: 2 }\ngateway { name: g, port: 1 }", "gateways are not supported yet on a node with several"),
-        (
-            "fleet { client_token: @ }\nauthorization { token: @ }",
-            '1:8: "client_token" is ignored, because of this error',
-        ),
-        ("ws { port: 1 }\nwebsocket {}", '2:1: "websocket" repeats the block at node.conf:1:0 and cannot be merged'),
+        ("ws { port: 1 }\nwebsocket {}", "websocket requires TLS"),
     ],
 )
-def test_a_file_that_is_valid_only_without_a_merge_still_loads(text: str, warning: str) -> None:
-    loaded = options(text.replace("@", SECRET) + "\nfleet { data_dir: d }\nfleet { monitor_hub: true }")
-    validate_options(loaded)
-    assert loaded.fleet == FleetOptions(data_dir="d", monitor_hub=True)
-    assert warning in loaded.file_warnings[0]
-    assert SECRET not in "".join(loaded.file_warnings)
+def test_an_error_in_an_earlier_block_is_reported(text: str, cause: str) -> None:
+    with pytest.raises(ConfigError, match=cause):
+        validate_options(options(text + "\nfleet { data_dir: d }\nfleet { monitor_hub: true }"))
 
 
 @pytest.mark.parametrize(
@@ -167,14 +158,3 @@ def test_a_client_token_that_replaces_the_flag_is_reported() -> None:
 def test_an_error_in_the_last_block_is_not_ignored_on_an_open_port() -> None:
     with pytest.raises(ConfigError, match="2:9: routers must be 1 to 64"):
         load("fleet { routers: 2 }\nfleet { routers: 100 }")
-
-
-def test_a_reload_leaves_out_only_what_the_start_left_out() -> None:
-    def reload(text: str) -> FleetOptions:
-        files, flags = make_file_reader({FILE: text}), FlagOverrides(config_file=FILE)
-        return reload_options(flags=flags, environ={}, read_file=files, allowed_fallbacks=fallbacks).options.fleet
-
-    fallbacks = load("fleet { routers: 100, client_token: a }\nfleet {}").fallbacks
-    assert reload("fleet { routers: 100, client_token: b }\nfleet {}") == FleetOptions(client_token="b")
-    with pytest.raises(ConfigError, match='unknown field "client_tokn"'):
-        reload("fleet { routers: 100, client_tokn: b }\nfleet {}")
