@@ -26,7 +26,7 @@ from services.tools.upgrade.deployment import (
     run,
     try_run,
 )
-from services.tools.upgrade.identity import check_owner, parse_listeners
+from services.tools.upgrade.identity import check_owner, parse_listening_ports
 from services.tools.upgrade.journal import Keeper, Launch
 
 POLL_S: Final = 0.02
@@ -73,8 +73,8 @@ class Processes(Deployment):
             with suppress(FileNotFoundError):
                 descriptors.append(os.readlink(link))
         tables = "".join(path.read_text() for path in (proc / "net").glob("tcp*"))
-        listeners = parse_listeners(tables, descriptors)
-        check_owner(node, varz, listeners, lambda: self.read_page(node, "/varz").text)
+        ports = parse_listening_ports(tables, descriptors)
+        check_owner(node, varz, ports, lambda: self.read_page(node, "/varz").text)
 
     def health(self, node: Node, argument: str) -> Completed:
         """Run the command of the build that the process runs."""

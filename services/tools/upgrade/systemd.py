@@ -19,7 +19,7 @@ from services.tools.upgrade.deployment import (
     run,
     try_run,
 )
-from services.tools.upgrade.identity import check_owner, parse_listeners
+from services.tools.upgrade.identity import check_owner, parse_listening_ports
 
 _RUN_AS_PROCESS: Final = """
 import os, sys
@@ -80,8 +80,8 @@ class Systemd(Deployment):
         proc = f"/proc/{self._show(node, 'MainPID')}"
         tables = self._run(node, "find", f"{proc}/net/", "-maxdepth", "1", "-name", "tcp*", "-exec", "cat", "{}", "+")
         descriptors = self._run(node, "find", f"{proc}/fd", "-ignore_readdir_race", "-printf", "%l\\n").splitlines()
-        listeners = parse_listeners(tables, descriptors)
-        check_owner(node, varz, listeners, lambda: self.read_page(node, "/varz").text)
+        ports = parse_listening_ports(tables, descriptors)
+        check_owner(node, varz, ports, lambda: self.read_page(node, "/varz").text)
 
     def health(self, node: Node, argument: str) -> Completed:
         """Run the command like the unit's main process."""
