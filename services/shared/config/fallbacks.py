@@ -18,8 +18,6 @@ from services.shared.config.syntax.parser import ParseNotes, find_replacements, 
 from services.shared.config.syntax.values import ConfigMap
 
 NOT_AS_JSON: Final = "json"
-CLIENT_TOKEN: Final = "fleet.client_token"
-ISSUERS: Final = "fleet.issuers"
 
 Result = TypeVar("Result")
 

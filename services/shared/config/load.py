@@ -114,7 +114,7 @@ def load_options(
     if not flags.config_file:
         return LoadedConfig(options=_with_flags(defaults, flags, read_file, defaults=defaults))
     # Imported lazily to speed up startup without a config file.
-    from services.shared.config.fallbacks import CLIENT_TOKEN, ISSUERS, ParsedFile
+    from services.shared.config.fallbacks import ParsedFile
 
     files, listed = ConfigFiles(), list[str]()
 
@@ -131,9 +131,6 @@ def load_options(
         check=lambda loaded: check(loaded.options),
     )
     loaded: LoadedConfig = load(allowed=allowed_fallbacks)
-    needed = {ISSUERS} if demands_credentials(loaded.options) else {ISSUERS, CLIENT_TOKEN}
-    if needed & loaded.fallbacks:
-        loaded = load(allowed=loaded.fallbacks - needed)  # Their errors must stop the node, or the port is open.
     return replace(loaded, files=replace(files, drop_ins=tuple(listed)))
 
 
