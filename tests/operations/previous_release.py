@@ -23,6 +23,7 @@ from tests.kit.servers import REPOSITORY
 from tests.operations.host import get_page, installed_build
 from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
+from tests.operations.test_route_password import add_route_password
 from tests.operations.workload import Workload, run_under_load
 
 
@@ -225,3 +226,7 @@ def test_node_of_a_release_that_requires_a_login_upgrades_and_rolls_back(single_
     for flag in ("--to=natsfleet:next", "--rollback"):
         assert get_page(8222, "/varz").status == 401
         assert "replaced 1 node" in project.rolling_upgrade(flag, "--timeout=60")
+
+
+def test_cluster_of_a_release_gets_its_route_password(host, tmp_path, release):
+    add_route_password(tmp_path, build=release, configs=release / "source/deploy/configs")

@@ -14,13 +14,11 @@ REPLAYING_MODULES: Final = (
     "services/jetstream_node/meta/state_machine.py",
     "services/jetstream_node/storage/key_files.py",
 )
-UNCONVERTED_USES: Final = {"PARTS_FORMAT", "REPLACEMENT_FORMAT", "BACKUP_TIMES_FORMAT"}
-"""Checks for these always pass, and are still to be removed. Add none."""
 
 
 def test_control_plane_has_no_gate_for_a_converted_format() -> None:
     formats = {name: value for name, value in vars(stored_formats).items() if name.endswith("_FORMAT")}
-    earlier = {name for name, value in formats.items() if value <= STORE_FORMAT_MIN} - UNCONVERTED_USES
+    earlier = {name for name, value in formats.items() if value <= STORE_FORMAT_MIN}
     assert earlier
     violations = {}
     for path in paths("services", suffix=".py"):

@@ -257,16 +257,14 @@ class BackupTransfers:
             del self._active[token]
             self._store.unsubscribe(subscriptions)
 
-    async def load(
-        self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object, *, may_split: bool
-    ) -> Backup:
+    async def load(self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object) -> Backup:
         """Pass a backup's messages to `store`, and return it for the rest of its content.
 
         `state` comes from the request. Raise ApiError on failure.
         """
         try:
             bounds = msgspec.convert(state or {}, StreamBounds)
-            backup = await trio.to_thread.run_sync(lambda: open_backup(spool, bounds, may_split=may_split))
+            backup = await trio.to_thread.run_sync(lambda: open_backup(spool, bounds, may_split=True))
             await for_each_batch(list(backup.consumers.values()), self._check_sizes)
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):

@@ -45,13 +45,6 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
     )
 
 
-def adapt_to_format_1(config: ConsumerConfig, *, stream: Stream) -> ConsumerConfig:
-    """Drop the start position of a durable sourcing consumer, which earlier releases cannot reopen if it has one."""
-    if config.direct and config.sourcing and stream.config.retention != "limits":
-        return replace(config, deliver_policy="all", opt_start_seq=0, opt_start_time="")
-    return config
-
-
 def resumes_at_ack_floor(config: ConsumerConfig) -> bool:
     """Return whether a repeated create request restarts this consumer after its ack floor."""
     return bool(config.sourcing and config.durable_name)

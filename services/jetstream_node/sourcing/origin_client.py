@@ -86,7 +86,6 @@ class OriginClient:
         source: StreamSource,
         *,
         domain: str,
-        in_memory: bool = False,
     ) -> None:
         self.account: Final = account
         self.stream: Final = stream
@@ -96,7 +95,7 @@ class OriginClient:
         self._requester = requester
         self._domain = domain
         self._supports_sourcing = True
-        self._in_memory = in_memory
+        self._in_memory = False
         self._has_short_heartbeat = False
         self._may_be_durable = True
 

@@ -10,14 +10,8 @@ from typing import Final
 
 AUTHENTICATED_FORMAT: Final = 3
 """Encrypted files are authenticated."""
-PARTS_FORMAT: Final = 7
-"""A consumer's position can be restored in parts."""
 FIRST_LEADER_FORMAT: Final = 8
 """The assignment of a new replicated stream names its first leader."""
-REPLACEMENT_FORMAT: Final = 9
-"""A stream can be staged beside the one that it replaces."""
-BACKUP_TIMES_FORMAT: Final = 9
-"""The meta state has the times of backups."""
 SEATS_FORMAT: Final = 12
 """A move can make a node that is down a voter."""
 

@@ -15,7 +15,6 @@ use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, QueryReply, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessages};
-use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::{Address, ApiError, Effects, InboundKind, OpenBatches, Storage, Stream, SurveyBudget};
 
@@ -371,8 +370,7 @@ impl Replicas {
     }
 
     /// Appends published messages to the stream's next entry without re-encoding them. Returns true if the entry is full.
-    pub(crate) fn publish(&mut self, group: u32, batch: &[u8], format: Format) -> bool {
-        debug_assert!(format >= Format::OLDEST_WRITTEN);
+    pub(crate) fn publish(&mut self, group: u32, batch: &[u8]) -> bool {
         // Only the leader responds.
         let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) else { return false };
         self.to_propose.insert(group);

@@ -114,7 +114,7 @@ impl StreamWorker {
     }
 
     fn propose_publishes(&mut self, group: u32, batch: &[u8]) {
-        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format);
+        let is_entry_full = self.replicas.publish(group, batch);
         if is_entry_full {
             self.proposer.propose(&mut self.raft, &mut self.replicas, group);
         }

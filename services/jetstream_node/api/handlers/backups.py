@@ -39,7 +39,6 @@ from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.lines import is_line_text
-from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT, PARTS_FORMAT
 from services.shared.wire.times import SECOND_NS
 
 
@@ -73,7 +72,7 @@ class BackupHandlers:
         account, machine = request.account, self._meta.machine
         names = {each.account for each in machine.assignments.values()} if account.is_system else {account.name}
         params = decode_optional(request.body, bodies.AccountBackup, strict=False)
-        if (succeeded := names.intersection(params.succeeded)) and machine.store_format >= BACKUP_TIMES_FORMAT:
+        if succeeded := names.intersection(params.succeeded):
             await self._meta.commit(RecordBackup(tuple(sorted(succeeded)), request.now_ns // SECOND_NS))
         listed = [] if params.succeeded else sorted(names)
         return BackupAccounts(listed, is_system=account.is_system, staging_format=self._assigner.staging_format)
@@ -204,12 +203,9 @@ class BackupHandlers:
                 self._capacity.check_restore(account, config, size, used)
             await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
 
-        backup = await self._backups.load(
-            store, spool, state, may_split=self._meta.machine.store_format >= PARTS_FORMAT
-        )
+        backup = await self._backups.load(store, spool, state)
         if backup.bounds.first_seq and not backup.bounds.last_seq:
-            with suppress(ApiError):  # a leader of release 0.2.0 does not know the call, and reports sequence 0
-                await self._rpc.call_leader(stream.group, messages.MarkEmptied())
+            await self._rpc.call_leader(stream.group, messages.MarkEmptied())
         used = await self._fetch_usage(account)
         self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
         configs = dict[str, ConsumerConfig]()
