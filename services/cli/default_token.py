@@ -22,6 +22,12 @@ def require_token(options: Options, token: str) -> Options:
     from services.shared.config.summary import authenticates_clients
     from services.shared.role_link.console import is_loopback
 
+    for name, listener in (("mqtt", options.mqtt), ("websocket", options.websocket)):
+        if listener is not None and listener.port and listener.no_auth_user:
+            raise ValidationError(
+                f"{TOKEN_VARIABLE} is set, but the server admits clients without credentials on its {name} port; "
+                "unset the variable, or remove no_auth_user"
+            )
     if authenticates_clients(options):
         return options
     if options.no_auth_user or options.authorization.defined:

@@ -33,11 +33,16 @@ class StreamSubjects:
             del self._announced[group]
         else:
             account, stream = registered
-            queue = stream_subject_queue(stream=stream.name, account=account.name)
+            queue = stream_subject_queue(
+                stream=stream.name,
+                account=account.name,
+                allows_rollups=stream.config.allow_rollup_hdrs,
+                is_work_queue=stream.config.retention == "workqueue",
+            )
             for subject in stream.config.subjects:
                 after.append(Subscription(account.number, subject, STREAM_SUBJECT_TAG | group, queue))
             self._announced[group] = (config, after)
-        # The worker identifies a subscription without its queue name, which changes when a restored stream is renamed.
+        # The worker identifies a subscription without its queue name, which changes with the stream's name and settings.
         if ended := set(before).difference(after):
             self._store.unsubscribe(list(ended))
         kept = set(before)

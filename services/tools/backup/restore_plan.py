@@ -23,7 +23,14 @@ from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import StreamKey
 from services.tools.backup.repository import Repository
 from services.tools.backup.selection import RestoreSettings, Selection, WantedStream, parse_marker_run
-from services.tools.backup.survey import REQUESTS_AT_ONCE, Existing, find_forbidden, may_have_permissions, survey
+from services.tools.backup.survey import (
+    REQUESTS_AT_ONCE,
+    Existing,
+    find_forbidden,
+    find_forbidden_setting,
+    may_have_permissions,
+    survey,
+)
 from services.tools.staging import check_consumers, plan_streams
 from services.tools.tasks import open_tasks
 
@@ -237,7 +244,7 @@ class Planner:
         endpoints += [f"DELETE.{found.name}" for found in task.existing.unfinished]
         js = self._deployment.api(task.key.account)
         if not (subject := await find_forbidden(js, [f"STREAM.{each}" for each in endpoints])):
-            return ""
+            return await find_forbidden_setting(js, name, task.wanted.config)
         hint = "; --delete-first needs no temporary name" if staged != name and subject.endswith(staged) else ""
         return f"the login may not publish to {subject}{hint}"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -12,6 +13,7 @@ from services.shared.backup.plans import name_replacement
 from services.shared.client.client import Client
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo, retry
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -20,6 +22,8 @@ from services.tools.tasks import map_at_once
 
 _INVALID_BODY: Final = b"?"
 """Every endpoint that a restore uses refuses it."""
+_INVALID_NAME: Final = "*"
+_CHECKED_SETTINGS: Final = ("republish", "mirror", "sources")
 REQUESTS_AT_ONCE: Final = 32
 INFO_PATIENCE_S: Final = 5.0
 """A stream that has lost its quorum is a reason to restore, so the survey does not wait long for it."""
@@ -49,6 +53,21 @@ async def find_forbidden(js: JetStream, endpoints: Iterable[str]) -> str:
         except ApiError as error:
             if "Permissions Violation" in str(error):
                 return js.prefix + endpoint
+    return ""
+
+
+async def find_forbidden_setting(js: JetStream, name: str, config: JsonObject) -> str:
+    """Return why the user may not give a stream these settings, or an empty string.
+
+    A router checks the request before JetStream refuses it for its name.
+    """
+    if not any(config.get(setting) for setting in _CHECKED_SETTINGS):
+        return ""
+    try:
+        await js.request(f"{js.prefix}STREAM.CREATE.{name}", msgspec.json.encode({**config, "name": _INVALID_NAME}))
+    except ApiError as error:
+        if denial := re.search(r"permissions violation.*", str(error), re.IGNORECASE):
+            return f"its settings need a permission that the login lacks: {denial[0]}"
     return ""
 
 

@@ -410,6 +410,18 @@ async def test_swap_needs_the_permission_to_delete(fleet, tmp_path):
         assert await names(js) == ["S"] and await read_payloads(js, "S") == [b"later"]
 
 
+async def test_stream_stays_if_its_republish_is_not_permitted(fleet, tmp_path):
+    user = '{user: app, password: app, permissions: {publish: {deny: "copy.>"}}}, {user: admin, password: admin}'
+    fleet.start("n1", f"accounts {{ APP {{ jetstream: enabled, users: [{user}] }} }}\n{fleet.jetstream('n1')}")
+    commands = Commands(tmp_path, fleet["n1"])
+    async with jetstream_client(fleet["n1"], "admin") as js:
+        await js.create_stream("S", republish={"src": "S.>", "dest": "copy.>"})
+        await commands.run("backup")
+        await js.publish("S.a", b"later")
+        assert '"copy.>"' in (await refusals(commands, "--replace", "--delete-first"))["S"]
+        assert await names(js) == ["S"] and await read_payloads(js, "S") == [b"later"]
+
+
 @pytest.mark.parametrize("body", [b"{}", b"\x83\xa6offset\x00\xa5total\x01\xa4data\xc4\x01\xc1"])
 async def test_invalid_plan_is_named(js, body):
     assert "invalid import request" in (await js.request("$JS.API.STREAM.PLAN", body)).json()["error"]["description"]

@@ -6,6 +6,7 @@ from services.cli.default_token import require_token
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.config.options.cluster import ClusterOptions
+from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
 from services.shared.config.options.node import Options
 
 
@@ -23,6 +24,13 @@ def test_other_logins_stay():
 def test_user_without_credentials_cannot_get_around_the_token():
     with pytest.raises(ValidationError, match="NATS_TOKEN is set"):
         require_token(Options(no_auth_user="guest"), "secret")
+
+
+@pytest.mark.parametrize(("name", "block"), [("mqtt", MqttOptions), ("websocket", WebsocketOptions)])
+def test_listeners_user_without_credentials_cannot_get_around_the_token(name, block):
+    listener = {name: block(port=1883, no_auth_user="app")}
+    with pytest.raises(ValidationError, match=f"its {name} port"):
+        require_token(Options(authorization=AuthorizationOptions(user="app", password="word"), **listener), "secret")
 
 
 @pytest.mark.parametrize("login", [{}, {"user": "ruser", "password": "T0pS3cr3t"}], ids=["none", "public"])

@@ -17,6 +17,7 @@ impl Engine {
             self.jetstream.watches.next_due_ns(),
             self.router.next_due_ns(),
             self.claims.next_due_ns(),
+            self.stream_subjects.withdrawn.next_due_ns(),
             self.evictions.next_due_ns(),
             self.awaited_streams.next_due_ns(),
             self.holds.next_due_ns(),
@@ -65,6 +66,7 @@ impl Engine {
         self.check_watches();
         self.jetstream.release_backlogs(&mut self.conns);
         self.tick_claims(now_ns);
+        self.stream_subjects.withdrawn.tick(now_ns);
         self.tick_evictions(now_ns);
         self.tick_awaited_streams(now_ns);
         self.tick_holds(now_ns);

@@ -92,7 +92,18 @@ fn add_stream(config: &Object<'_>, demands: &mut Vec<Demand>) -> Result<(), Erro
 
 /// `letter` follows the deliver prefix in the subjects that the origin delivers to. A random token ends them.
 fn add_source(source: &Object<'_>, letter: &str, demands: &mut Vec<Demand>) -> Result<(), Error> {
-    let name = source.texts("name")?.pop().unwrap_or_default();
+    let mut names = source.texts("name")?;
+    let mut consumers = Vec::new();
+    for consumer in source.get::<Object<'_>>("consumer")? {
+        consumers.extend(consumer.texts("name")?);
+    }
+    // Checking every pair would take quadratic time.
+    if names.len() > 1 || consumers.len() > 1 {
+        return Err(serde::de::Error::custom("a source repeats its name or its consumer"));
+    }
+    let name = names.pop().unwrap_or_default();
+    demands
+        .push(Demand::Consume { stream: name.clone().into_bytes(), consumer: consumers.pop().map(String::into_bytes) });
     for external in source.get::<Object<'_>>("external")? {
         for prefix in external.texts("deliver")? {
             demands.push(Demand::Deliver(format!("{prefix}.{letter}._").into_bytes()));

@@ -21,6 +21,8 @@ pub(super) enum Demand {
     DeadLetters(Vec<u8>),
     /// A mirror or source sends its requests to this subject.
     AskOrigin(Vec<u8>),
+    /// A mirror or source reads this stream, through the named consumer or one of its own.
+    Consume { stream: Vec<u8>, consumer: Option<Vec<u8>> },
     /// A stream gets consumers whose settings are in an archive, where a router cannot see them.
     Restore,
 }

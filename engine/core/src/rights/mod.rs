@@ -6,12 +6,14 @@
 //! | `demands` | What a message asks for in its headers |
 //! | `api_demands` | What a JetStream API request asks for in its body |
 //! | `stream_subjects` | The subjects of the streams that this router knows of |
+//! | `withdrawn_subjects` | The subjects that streams have had until recently |
 //! | `sender` | What one connection can reach, and the check itself |
 
 mod api_demands;
 mod demands;
 mod sender;
 mod stream_subjects;
+mod withdrawn_subjects;
 
 pub(crate) use self::sender::{Refusal, Sender};
 pub(crate) use self::stream_subjects::{may_hide_stream, StreamSubjects};

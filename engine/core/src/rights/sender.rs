@@ -2,7 +2,9 @@
 
 use super::api_demands::list_api_demands;
 use super::demands::{list_header_demands, Demand};
-use super::stream_subjects::{announcing_queue, is_catch_all, may_hide_stream, queue_of, StreamSubjects};
+use super::stream_subjects::{
+    announces, announcing_queue, is_catch_all, may_hide_stream, queue_of, Removal, StreamSubjects,
+};
 use crate::accounts::Accounts;
 use crate::connections::{is_reserved, Conn, Connections, Sub, Subscriptions};
 use crate::mqtt::session::Parts;
@@ -62,9 +64,12 @@ impl Sender<'_> {
     }
 
     /// Checks a request as a service import takes it into `exporter`, before the mappings there.
-    pub(crate) fn check_import(&self, exporter: u32, message: Parts<'_>, has_reply: bool) -> Result<(), Refusal> {
+    pub(crate) fn check_import(&self, exporter: u32, message: Parts<'_>, reply: &[u8]) -> Result<(), Refusal> {
+        if let Some(request) = api_request(message.subject) {
+            self.check_pull(request, reply)?;
+        }
         let mut demands = list_header_demands(message.headers);
-        if has_reply {
+        if !reply.is_empty() {
             // The import gives the request a reply subject of its own, and the response goes there.
             demands.retain(|demand| !matches!(demand, Demand::Respond(_)));
         }
@@ -106,10 +111,26 @@ impl Sender<'_> {
             });
             outcome?;
         }
-        match api_request(message.subject) {
-            Some(request) => self.check_api_request(account, checked, request, message.payload),
-            None => Ok(()),
+        let Some(request) = api_request(message.subject) else { return Ok(()) };
+        self.check_pull(request, reply)?;
+        self.check_api_request(account, checked, request, message.payload)
+    }
+
+    /// A service that is sent a pulled message responds to its ack subject.
+    fn check_pull(&self, request: &[u8], reply: &[u8]) -> Result<(), Refusal> {
+        let Some(consumer) = request.strip_prefix(b"CONSUMER.MSG.NEXT.") else { return Ok(()) };
+        if reply.is_empty() || reply.starts_with(INBOX_PREFIX) || !self.conn.is_client() || !self.is_restricted() {
+            return Ok(());
         }
+        let Some(entry) = self.accounts.get(self.account) else { return Ok(()) };
+        if !self.subs.any_match(entry, reply, |sub| sub.conn != self.slot && !is_catch_all(&sub.subject)) {
+            return Ok(());
+        }
+        let may_ack = |start: &[u8]| self.permits(&[start, consumer, b".*.*.*.*.*"].concat());
+        if may_ack(b"$JS.ACK.") || may_ack(b"$JS.ACK.*.*.") {
+            return Ok(());
+        }
+        Err(Refusal::Reply(reply.to_vec()))
     }
 
     /// Checks what the receivers of `subject` in one account would do.
@@ -140,10 +161,10 @@ impl Sender<'_> {
     /// A rollup of a whole stream changes all its subjects.
     fn check_rollup(&self, account: u32, subject: &[u8]) -> Result<(), Refusal> {
         let Some(entry) = self.accounts.get(account) else { return Ok(()) };
-        let mut changed = Vec::new();
+        let mut changed: Vec<&[u8]> = Vec::new();
         self.subs.for_each_match(entry, subject, |_, sub| {
             if let Some(queue) = announcing_queue(sub) {
-                changed.extend(self.streams.list(self.subs, account, queue));
+                changed.extend(self.streams.list(self.subs, account, queue).into_iter().map(|each| &*each.subject));
             } else if self.conn.is_client() && self.may_be_remote_stream(sub) {
                 changed.push(&sub.subject);
             }
@@ -156,7 +177,7 @@ impl Sender<'_> {
 
     fn check_api_request(&self, account: u32, checked: &[u8], request: &[u8], payload: &[u8]) -> Result<(), Refusal> {
         // A request that is itself denied gets the usual error.
-        if account == self.account && (self.conn.admission.permissions.is_none() || !self.permits(checked)) {
+        if account == self.account && (!self.is_restricted() || !self.permits(checked)) {
             return Ok(());
         }
         let prefix = checked.strip_suffix(request).unwrap_or(b"$JS.API.");
@@ -166,6 +187,9 @@ impl Sender<'_> {
                 Demand::Republish(filter) => ("republish", self.find_denied_output(account, filter)),
                 Demand::DeadLetters(name) => ("the dead letter stream", self.find_denied_input(account, prefix, &name)),
                 Demand::AskOrigin(to) => ("the external API", Some(to).filter(|to| !self.may_ask(account, to))),
+                Demand::Consume { stream, consumer } => {
+                    ("the source", self.find_denied_consumer(account, prefix, &stream, consumer.as_deref()))
+                }
                 Demand::Restore => match self.find_denied_update(account, prefix, b"*") {
                     Some(update) => return Err(Refusal::Restore(update)),
                     None => continue,
@@ -195,12 +219,33 @@ impl Sender<'_> {
 
     /// Returns a subject of the stream that the sender may not publish to.
     fn find_denied_input(&self, account: u32, api_prefix: &[u8], stream: &[u8]) -> Option<Vec<u8>> {
-        let queue = queue_of(stream, &self.accounts.get(account)?.name);
-        let subjects = self.streams.list(self.subs, account, &queue);
-        if subjects.is_empty() {
+        let announcements = self.list_announcements(account, stream);
+        if announcements.is_empty() {
             return self.find_denied_update(account, api_prefix, stream);
         }
-        subjects.into_iter().find(|filter| !self.may_publish(account, filter)).map(<[u8]>::to_vec)
+        announcements.into_iter().find(|sub| !self.may_publish(account, &sub.subject)).map(|sub| sub.subject.to_vec())
+    }
+
+    /// A source takes messages from others if it reads a work queue, or through a consumer that exists.
+    fn find_denied_consumer(
+        &self,
+        account: u32,
+        api_prefix: &[u8],
+        stream: &[u8],
+        consumer: Option<&[u8]>,
+    ) -> Option<Vec<u8>> {
+        let origin = *self.list_announcements(account, stream).first()?;
+        if consumer.is_none() && !announces(origin, Removal::Ack) {
+            return None;
+        }
+        self.find_denied_update(account, api_prefix, stream)?;
+        let create = [api_prefix, b"CONSUMER.CREATE.", stream, b".", consumer.unwrap_or(b"*")].concat();
+        Some(create).filter(|create| !self.may_publish(account, create))
+    }
+
+    fn list_announcements(&self, account: u32, stream: &[u8]) -> Vec<&Sub> {
+        let Some(entry) = self.accounts.get(account) else { return Vec::new() };
+        self.streams.list(self.subs, account, &queue_of(stream, &entry.name))
     }
 
     /// A user who may update a stream can write to it, by giving it a subject or a source.
@@ -223,12 +268,13 @@ impl Sender<'_> {
         if is_api(subject) || subject.iter().copied().any(subject::is_forbidden) {
             return false;
         }
-        let is_link = !self.conn.is_client();
-        if is_link && (subject.starts_with(SERVICE_REPLY_PREFIX) || (account == self.account && self.permits(subject)))
-        {
-            return true;
-        }
         let mut search = Search { is_inbox: subject.starts_with(INBOX_PREFIX), ..Search::default() };
+        if !self.conn.is_client() {
+            let is_own = account == self.account && self.may_write(account, subject, search.is_inbox);
+            if is_own || subject.starts_with(SERVICE_REPLY_PREFIX) {
+                return true;
+            }
+        }
         // The control plane's responses are not mapped, so both forms count.
         self.may_reach(account, subject, &mut search) && self.may_reach_mapped(account, subject, &mut search)
     }
@@ -247,9 +293,22 @@ impl Sender<'_> {
 
     fn may_reach(&self, account: u32, subject: &[u8], search: &mut Search) -> bool {
         if account == self.account {
-            return self.permits(subject) || self.is_harmless(account, subject, search);
+            return self.may_write(account, subject, search.is_inbox) || self.is_harmless(account, subject, search);
         }
-        self.is_harmless(account, subject, search) || self.may_publish(account, subject)
+        self.is_harmless(account, subject, search) || self.may_write(account, subject, search.is_inbox)
+    }
+
+    /// Whether the sender could publish any message to `subject`. One that others send for it may carry a rollup.
+    fn may_write(&self, account: u32, subject: &[u8], is_inbox: bool) -> bool {
+        if !self.may_publish(account, subject) {
+            return false;
+        }
+        if is_inbox || (account == self.account && !self.is_restricted()) {
+            return true;
+        }
+        let Some(entry) = self.accounts.get(account) else { return true };
+        !self.subs.any_match(entry, subject, |sub| announces(sub, Removal::Rollup))
+            || self.check_rollup(account, subject).is_ok()
     }
 
     /// Whether a message on `subject` changes nothing, in this account and in those that imports take it to.
@@ -262,8 +321,8 @@ impl Sender<'_> {
         }
         let mut reaches_importer = false;
         self.accounts.for_each_importer(account, subject, |importer, local| {
-            reaches_importer |=
-                self.is_protected(importer, local, search.is_inbox) && !self.may_publish(importer, local);
+            reaches_importer |= self.is_protected(importer, local, search.is_inbox)
+                && !self.may_write(importer, local, search.is_inbox);
         });
         if reaches_importer {
             return false;
@@ -287,7 +346,7 @@ impl Sender<'_> {
 
     /// Whether a server, a consumer or a stream of this account acts on the messages of `subject`.
     fn is_protected(&self, account: u32, subject: &[u8], is_inbox: bool) -> bool {
-        if self.is_protected_by_name(subject) {
+        if self.is_protected_by_name(subject) || (!is_inbox && self.streams.withdrawn.matches(account, subject)) {
             return true;
         }
         let Some(entry) = self.accounts.get(account) else { return false };
@@ -372,6 +431,10 @@ impl Sender<'_> {
             stream.to_remote.apply(filter, &mut |_| 0, &mut own);
             self.permits(&own)
         })
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.conn.admission.permissions.is_some()
     }
 
     /// Whether its permissions allow all subjects of `filter`.

@@ -91,7 +91,7 @@ def _list_roles(claim: dict[str, object]) -> list[object]:
 
 def _is_left_out(name: str, claims: Claims) -> bool:
     """Return whether the provider keeps the claim elsewhere, as Entra ID does with too many groups."""
-    if name == "groups" and claims.get("hasgroups") is True:
+    if name == "groups" and claims.get("hasgroups") in (True, "true"):
         return True
     return find_claim(claims, ("_claim_names", name)) is not None
 

@@ -285,7 +285,7 @@ def test_roles_may_be_the_keys_of_an_object():
         assert "no rule" in find_account(directory, groups={"staff": True, "tills": withheld})
 
 
-@pytest.mark.parametrize("marker", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}])
+@pytest.mark.parametrize("marker", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}, {"hasgroups": "true"}])
 def test_claim_that_the_provider_left_out_skips_no_rule(marker):
     directory = build_directory(
         """{ claims: { sub: ann }, account: OFFICE }
