@@ -192,6 +192,8 @@ pub(crate) enum Phase {
 pub(crate) struct Endpoint {
     pub phase: Phase,
     pub format: Format,
+    /// The client is another broker.
+    pub is_bridge: bool,
     /// Silence after which the connection is closed; 0 means never.
     pub silence_max_ns: u64,
     /// The subscriptions by number.
@@ -204,6 +206,11 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Whether a subscription of this client can have the No Local option.
+    pub fn may_refuse_echo(&self) -> bool {
+        self.is_bridge || self.format.version == Version::V5
+    }
+
     /// Defines an alias or, if `topic` is empty, looks it up.
     pub fn resolve_alias(&mut self, alias: u32, topic: &[u8]) -> Result<Box<[u8]>, PacketError> {
         let invalid = PacketError { code: reason::TOPIC_ALIAS_INVALID, text: "the topic alias is out of range" };

@@ -52,6 +52,7 @@ impl Engine {
         let packet_bytes_max = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |bytes| bytes as usize);
         let format = Format { version, packet_bytes_max };
         (endpoint.format, endpoint.silence_max_ns) = (format, u64::from(connect.keep_alive_s) * 1_500_000_000);
+        endpoint.is_bridge = connect.is_bridge;
         check_connect(version, &connect)?;
 
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();

@@ -73,7 +73,7 @@ impl Engine {
         match packet {
             Packet::Publish(publish) => return self.handle_mqtt_publish(slot, cid, &publish, now_ns),
             Packet::Connect(version, connect) => return self.handle_mqtt_connect(slot, version, connect),
-            Packet::Subscribe(subscribe) => return self.handle_mqtt_subscribe(slot, cid, &subscribe, now_ns),
+            Packet::Subscribe(subscribe) => return self.handle_mqtt_subscribe(slot, cid, subscribe, now_ns),
             Packet::Disconnect(code, expiry_s) => return self.handle_disconnect(slot, cid, code, expiry_s),
             Packet::Ack(kind, id, code) => {
                 let mut outcome = Ok(());
@@ -93,19 +93,23 @@ impl Engine {
         &mut self,
         slot: u32,
         cid: u64,
-        packet: &Subscribe<'_>,
+        mut packet: Subscribe<'_>,
         now_ns: u64,
     ) -> Result<(), PacketError> {
         if packet.filters.iter().any(|(filter, options)| options.no_local() && filter.starts_with(b"$share/")) {
             return Err(PacketError::protocol("a shared subscription cannot have the No Local option"));
         }
         self.check_filter_count(cid, packet.filters.len())?;
+        let endpoint = self.conns.get(slot).and_then(|conn| conn.mqtt.as_ref());
+        if endpoint.is_some_and(|endpoint| endpoint.is_bridge) {
+            set_bridge_options(&mut packet);
+        }
         let limits = SubscriptionLimits {
             count: self.conns.get(slot).map_or(0, |conn| conn.admission.subs_max as usize),
             tokens: self.conns.settings().sub_tokens_max as usize,
             subject_bytes: self.conns.settings().control_line_max,
         };
-        self.with_session(cid, now_ns, |session, host| session.subscribe(host, packet, limits));
+        self.with_session(cid, now_ns, |session, host| session.subscribe(host, &packet, limits));
         Ok(())
     }
 
@@ -145,5 +149,16 @@ impl Engine {
         self.mqtt.totals.protocol_errors += 1;
         self.send_close_code(slot, error.code, error.text);
         self.close_now(slot, reason, None, &format!("MQTT error: {}", error.text));
+    }
+}
+
+/// A bridge passes retained messages on as such, and would send its own messages round in a loop.
+fn set_bridge_options(packet: &mut Subscribe<'_>) {
+    for (filter, options) in &mut packet.filters {
+        *options = options.with_retain_as_published();
+        // No other member of a group would get a message that the bridge skips.
+        if !filter.starts_with(b"$share/") {
+            *options = options.with_no_local();
+        }
     }
 }

@@ -170,6 +170,7 @@ impl Engine {
     ) -> Result<(), PacketError> {
         let Some(conn) = self.conns.get_mut(slot) else { return Ok(()) };
         let (account, payload_max, version) = (conn.admission.account, conn.admission.payload_max, conn.mqtt_version());
+        let may_refuse_echo = conn.mqtt.as_ref().is_some_and(|endpoint| endpoint.may_refuse_echo());
         let bytes = publish.payload.len() as u64;
         for traffic in
             std::iter::once(&mut conn.traffic).chain(self.accounts.get_mut(account).map(|account| &mut account.traffic))
@@ -185,12 +186,7 @@ impl Engine {
             Some(subject) if !self.conns.check_publish(slot, &subject, now_ns) => Err(reason::NOT_AUTHORIZED),
             Some(subject) => {
                 let (headers, reply) = self.live_headers(cid, publish, &subject, response, now_ns);
-                let session = self
-                    .mqtt
-                    .sessions
-                    .get(&cid)
-                    .filter(|_| version == Some(Version::V5))
-                    .map(|entry| entry.session.id());
+                let session = self.mqtt.sessions.get(&cid).filter(|_| may_refuse_echo).map(|entry| entry.session.id());
                 let live = Parts { subject: &subject, headers: &headers, payload: publish.payload };
                 Ok(Message::new(publish, live, &reply, session, self.mqtt.clock.now_ms(now_ns)))
             }

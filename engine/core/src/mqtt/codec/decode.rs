@@ -27,6 +27,8 @@ const PUBLISH_PROPERTIES: &[u8] =
 /// A CONNECT packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Connect<'a> {
+    /// The client is another broker, which says so with [`BRIDGE_FLAG`].
+    pub(crate) is_bridge: bool,
     pub(crate) clean_start: bool,
     pub(crate) keep_alive_s: u16,
     pub(crate) properties: Properties<'a>,
@@ -155,10 +157,14 @@ fn check_first_byte(first: u8, version: Option<Version>) -> Result<u8, PacketErr
     }))
 }
 
+/// A bridge sets this bit of the protocol level. No specification has it, but mosquitto and other brokers agree on it.
+const BRIDGE_FLAG: u8 = 0x80;
+
 fn decode_protocol(first: u8, mut reader: Reader<'_>) -> Result<Packet<'_>, PacketError> {
     let unsupported =
         PacketError { code: reason::UNSUPPORTED_PROTOCOL_VERSION, text: "only MQTT 3.1, 3.1.1 and 5 are supported" };
-    let version = match (reader.binary()?, reader.u8()?) {
+    let (name, level) = (reader.binary()?, reader.u8()?);
+    let version = match (name, level & !BRIDGE_FLAG) {
         (b"MQIsdp", 3) => Version::Legacy,
         _ if first != 0x10 => return Err(INVALID_FIRST_BYTE),
         (b"MQTT", 4) => Version::V3,
@@ -166,7 +172,7 @@ fn decode_protocol(first: u8, mut reader: Reader<'_>) -> Result<Packet<'_>, Pack
         (b"MQTT" | b"MQIsdp", _) => return Ok(Packet::Connect(Version::V3, Err(unsupported))),
         _ => return Err(PacketError::protocol("the protocol name is not MQTT")),
     };
-    Ok(Packet::Connect(version, Body { reader, version }.connect()))
+    Ok(Packet::Connect(version, Body { reader, version }.connect(level & BRIDGE_FLAG != 0)))
 }
 
 fn read_filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<&'a [u8], PacketError> {
@@ -216,7 +222,7 @@ impl<'a> Body<'a> {
         Ok((code, if self.reader.0.is_empty() { Properties::default() } else { self.properties(allowed)? }))
     }
 
-    fn connect(mut self) -> Result<Connect<'a>, PacketError> {
+    fn connect(mut self, is_bridge: bool) -> Result<Connect<'a>, PacketError> {
         let flags = self.reader.u8()?;
         let is_set = |bit: u8| flags & 1 << bit != 0;
         let (has_will, will_qos, will_retain) = (is_set(2), flags >> 3 & 3, is_set(5));
@@ -247,7 +253,7 @@ impl<'a> Body<'a> {
         let user = if has_field(7, self.reader) { self.reader.text()? } else { &[] };
         let password = if has_field(6, self.reader) { self.reader.binary()? } else { &[] };
         self.reader.end()?;
-        Ok(Connect { clean_start: is_set(1), keep_alive_s, properties, client_id, will, user, password })
+        Ok(Connect { is_bridge, clean_start: is_set(1), keep_alive_s, properties, client_id, will, user, password })
     }
 
     #[inline]

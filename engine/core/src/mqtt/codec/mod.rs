@@ -55,6 +55,14 @@ impl SubscriptionOptions {
         Self(self.0 & !0x03 | self.qos().min(qos))
     }
 
+    pub(crate) fn with_no_local(self) -> Self {
+        Self(self.0 | 0x04)
+    }
+
+    pub(crate) fn with_retain_as_published(self) -> Self {
+        Self(self.0 | 0x08)
+    }
+
     #[inline]
     pub(crate) fn no_local(self) -> bool {
         self.0 & 0x04 != 0
