@@ -96,9 +96,25 @@ class Subscriber(Device):
         return max(self.received[publisher.name][-PROGRESS:], default=-1) + 1
 
 
+async def read_load_stream(cluster):
+    """Return the numbers that the stream has of each publisher."""
+    numbers = defaultdict(list)
+    async with cluster.client() as js:
+        count = (await js.state("LOAD"))["messages"]
+        await js.create_consumer("LOAD", "reader", ack_policy="none")
+        await js.pull("LOAD", "reader", {"batch": count})
+        for _ in range(count):
+            message = await js.next_delivery()
+            numbers[message.subject.removeprefix("load.")].append(int(message.payload))
+    return numbers
+
+
 async def test_acknowledged_messages_survive_kills_and_sessions_move(tmp_path):
     async with jetstream_cluster(tmp_path, more=mqtt_block()) as cluster:
         ports = {name: mqtt_port(server) for name, server in cluster.servers.items()}
+
+        async with cluster.client() as js:
+            await js.create_stream_when_ready("LOAD", subjects=["load.*"], num_replicas=3)
 
         def live_ports():
             return list(ports.values())
@@ -135,7 +151,7 @@ async def test_acknowledged_messages_survive_kills_and_sessions_move(tmp_path):
                 await wait_for_progress()
                 await cluster.start(name)
                 ports[name] = mqtt_port(cluster.servers[name])
-                for stream in ("$MQTT_msgs", "$MQTT_sessions", "$MQTT_rmsgs"):
+                for stream in ("$MQTT_msgs", "$MQTT_sessions", "$MQTT_rmsgs", "LOAD"):
                     await cluster.wait_caught_up(stream, via=name)
             for publisher in publishers:
                 publisher.limit = 0
@@ -150,7 +166,12 @@ async def test_acknowledged_messages_survive_kills_and_sessions_move(tmp_path):
             for device in devices:
                 if device.sessions_present:
                     device.stop()
+        stored = await read_load_stream(cluster)
 
+    for publisher in publishers:
+        numbers = stored[publisher.name]
+        once = numbers if publisher.qos == 2 else list(dict.fromkeys(numbers))
+        assert once == list(range(publisher.sent)), "lost, repeated or reordered in the stream"
     for (_, subscribed), subscriber in zip(kinds, subscribers, strict=True):
         for publisher in publishers:
             received = subscriber.received[publisher.name]

@@ -74,11 +74,16 @@ def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) ->
     return f"{CLUSTER_PREFIX}CLAIM.{group_key}.{term}.{node}.{'R' if is_replicated else 'U'}.C"
 
 
-def stream_subject_queue(*, stream: str, account: str, allows_rollups: bool, is_work_queue: bool) -> str:
-    """Return the queue name under which a stream's hosts announce its subjects. Routers treat it like that of a claim."""
+def stream_subject_queue(
+    *, stream: str, account: str, acking_group: int | None, allows_rollups: bool, is_work_queue: bool
+) -> str:
+    """Return the queue name under which a stream's subjects are announced. Routers treat it like that of a claim.
+
+    `acking_group` is the stream's group, or None if the stream answers no publish.
+    """
     rollups = "r" if allows_rollups else "-"
     acks = "w" if is_work_queue else "-"
-    return f"{CLUSTER_PREFIX}CLAIM.STREAM.{stream}.{account}.{rollups}{acks}"
+    return f"{CLUSTER_PREFIX}CLAIM.STREAM.{stream}.{account}.{rollups}{acks}{acking_group or 0}"
 
 
 def silent_node(node: int) -> str:

@@ -96,7 +96,8 @@ impl Engine {
     ) -> Verdict {
         let Some(sender) = self.sender(message.from, requester) else { return Verdict::Allowed };
         let request = to_parts(remote, message.header_bytes, message.body);
-        match sender.check_import(exporter, request, message.reply) {
+        let pull = sender.check_pull(remote, message.reply);
+        match pull.and_then(|()| sender.check_import(exporter, request, !message.reply.is_empty())) {
             Ok(()) => Verdict::Allowed,
             Err(Refusal::Restore(_)) => Verdict::Confined(with_confined(request.headers)),
             Err(refusal) => {

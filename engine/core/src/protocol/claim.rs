@@ -11,8 +11,9 @@ const PREFIX: &str = "$NF.CLAIM.";
 /// subject on which the stream's leader claims the API requests about it. Nothing is published to these subjects.
 pub(crate) const API_CLAIM_SUBJECT: &[u8] = b"$NF.LEADS";
 
-/// The hosts of a stream subscribe to its subjects under this queue name, followed by `<stream>.<account>`. Unlike a
-/// claim, that interest lasts while the stream changes its leader, and also reaches a node's other routers.
+/// The hosts of a stream subscribe to its subjects under this queue name, followed by `<stream>.<account>.<group>`.
+/// The group is 0 if the stream answers no publish. Unlike a claim, that interest lasts while the stream changes its
+/// leader, and also reaches a node's other routers.
 pub(crate) const STREAM_QUEUE_PREFIX: &[u8] = b"$NF.CLAIM.STREAM.";
 /// With this queue name, a node's first router tells the others of interest behind a link that does not mark streams.
 pub(crate) const REMOTE_STREAM_QUEUE: &[u8] = b"$NF.CLAIM.STREAM.REMOTE";

@@ -64,12 +64,9 @@ impl Sender<'_> {
     }
 
     /// Checks a request as a service import takes it into `exporter`, before the mappings there.
-    pub(crate) fn check_import(&self, exporter: u32, message: Parts<'_>, reply: &[u8]) -> Result<(), Refusal> {
-        if let Some(request) = api_request(message.subject) {
-            self.check_pull(request, reply)?;
-        }
+    pub(crate) fn check_import(&self, exporter: u32, message: Parts<'_>, has_reply: bool) -> Result<(), Refusal> {
         let mut demands = list_header_demands(message.headers);
-        if !reply.is_empty() {
+        if has_reply {
             // The import gives the request a reply subject of its own, and the response goes there.
             demands.retain(|demand| !matches!(demand, Demand::Respond(_)));
         }
@@ -112,13 +109,14 @@ impl Sender<'_> {
             outcome?;
         }
         let Some(request) = api_request(message.subject) else { return Ok(()) };
-        self.check_pull(request, reply)?;
+        self.check_pull(message.subject, reply)?;
         self.check_api_request(account, checked, request, message.payload)
     }
 
     /// A service that is sent a pulled message responds to its ack subject.
-    fn check_pull(&self, request: &[u8], reply: &[u8]) -> Result<(), Refusal> {
-        let Some(consumer) = request.strip_prefix(b"CONSUMER.MSG.NEXT.") else { return Ok(()) };
+    pub(crate) fn check_pull(&self, subject: &[u8], reply: &[u8]) -> Result<(), Refusal> {
+        let consumer = api_request(subject).and_then(|request| request.strip_prefix(b"CONSUMER.MSG.NEXT."));
+        let Some(consumer) = consumer else { return Ok(()) };
         if reply.is_empty() || reply.starts_with(INBOX_PREFIX) || !self.conn.is_client() || !self.is_restricted() {
             return Ok(());
         }

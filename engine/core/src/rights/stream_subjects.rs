@@ -6,11 +6,15 @@ use std::collections::BTreeSet;
 
 use super::withdrawn_subjects::WithdrawnSubjects;
 use crate::connections::{Conn, Sub, Subscriptions};
+use crate::mqtt::headers::parse_number;
 use crate::protocol::claim::{REMOTE_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
 use crate::protocol::ConnKind;
 use crate::subjects::subject;
 
-/// A letter in the last token of an announcement's queue name, which says what else can remove the stream's messages.
+/// The last token of an announcement's queue name has this many letters, and then the number of the group.
+const LETTERS: usize = 2;
+
+/// One of those letters, which says what else can remove the stream's messages.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
 pub(super) enum Removal {
@@ -22,24 +26,52 @@ pub(super) enum Removal {
 #[derive(Debug, Default)]
 pub(crate) struct StreamSubjects {
     /// The subscriptions that announce them, as pairs of the queue name and the ID.
-    announced: BTreeSet<(Box<[u8]>, u32)>,
+    subs: BTreeSet<(Box<[u8]>, u32)>,
+    additions: u64,
     pub withdrawn: WithdrawnSubjects,
 }
 
-/// Returns the queue name of a subscription that announces a stream's subject.
-pub(super) fn announcing_queue(sub: &Sub) -> Option<&[u8]> {
-    sub.queue.as_deref().filter(|queue| queue.starts_with(STREAM_QUEUE_PREFIX) && *queue != REMOTE_STREAM_QUEUE)
+/// The stream whose subject a subscription announces.
+pub(crate) struct Announcement<'a> {
+    pub stream: &'a [u8],
+    /// It differs from the subscription's account if the stream's account imports the subject.
+    pub account: &'a [u8],
+    /// The number of its group, unless it answers no publish.
+    pub acking_group: Option<u32>,
 }
 
-/// Returns the start of the queue name under which a stream's subjects are announced.
+impl<'a> Announcement<'a> {
+    pub(crate) fn of(sub: &'a Sub) -> Option<Self> {
+        let (queue, details) = split_queue(sub)?;
+        let mut names = queue.strip_prefix(STREAM_QUEUE_PREFIX)?.splitn(2, |&byte| byte == b'.');
+        let acking_group = parse_number(details.get(LETTERS..)?).filter(|&group| group != 0);
+        Some(Self { stream: names.next()?, account: names.next()?, acking_group })
+    }
+}
+
+/// Splits the last token off the queue name of a subscription that announces a stream's subject.
+fn split_queue(sub: &Sub) -> Option<(&[u8], &[u8])> {
+    let queue = sub.queue.as_deref()?;
+    if !queue.starts_with(STREAM_QUEUE_PREFIX) || queue == REMOTE_STREAM_QUEUE {
+        return None;
+    }
+    let dot = memchr::memrchr(b'.', queue)?;
+    queue.get(..dot).zip(queue.get(dot + 1..))
+}
+
+/// Returns the queue name of a subscription that announces a stream's subject, without its last token.
+pub(super) fn announcing_queue(sub: &Sub) -> Option<&[u8]> {
+    split_queue(sub).map(|(queue, _)| queue)
+}
+
+/// Returns the queue name under which a stream's subjects are announced, without its last token.
 pub(super) fn queue_of(stream: &[u8], account_name: &[u8]) -> Vec<u8> {
-    [STREAM_QUEUE_PREFIX, stream, b".", account_name, b"."].concat()
+    [STREAM_QUEUE_PREFIX, stream, b".", account_name].concat()
 }
 
 /// Whether `sub` announces a stream that removes messages in this way.
 pub(super) fn announces(sub: &Sub, removal: Removal) -> bool {
-    let letters = announcing_queue(sub).and_then(|queue| queue.rsplit(|&byte| byte == b'.').next());
-    letters.is_some_and(|letters| letters.contains(&(removal as u8)))
+    split_queue(sub).is_some_and(|(_, details)| details.contains(&(removal as u8)))
 }
 
 /// Whether interest may be that of a stream which nothing announces. It is that of `conn`, or of a leafnode behind it.
@@ -63,20 +95,26 @@ pub(super) fn is_catch_all(filter: &[u8]) -> bool {
 impl StreamSubjects {
     pub(crate) fn on_sub_added(&mut self, id: u32, sub: &Sub) {
         if let Some(queue) = announcing_queue(sub) {
-            self.announced.insert((queue.into(), id));
+            self.subs.insert((queue.into(), id));
+            self.additions += 1;
         }
     }
 
     pub(crate) fn on_sub_removed(&mut self, id: u32, sub: &Sub) {
         if let Some(queue) = announcing_queue(sub) {
-            self.announced.remove(&(queue.into(), id));
+            self.subs.remove(&(queue.into(), id));
             self.withdrawn.insert(sub.account, &sub.subject);
         }
     }
 
-    /// Lists the announcements in `account` whose queue name starts with `queue`.
+    /// Returns how many announcements have arrived so far.
+    pub(crate) fn additions(&self) -> u64 {
+        self.additions
+    }
+
+    /// Lists the announcements in `account` under `queue`.
     pub(super) fn list<'a>(&self, subs: &'a Subscriptions, account: u32, queue: &[u8]) -> Vec<&'a Sub> {
-        let entries = self.announced.range((queue.into(), 0)..).take_while(|(name, _)| name.starts_with(queue));
+        let entries = self.subs.range((queue.into(), 0)..=(queue.into(), u32::MAX));
         let found = entries.filter_map(|(_, id)| subs.get(*id));
         found.filter(|sub| sub.account == account).collect()
     }

@@ -54,8 +54,15 @@ fn is_change(message: &Message<'_>) -> bool {
 }
 
 /// Returns the subject on which a stream's leader claims the API requests about it.
-fn api_claim_of(stream: &[u8]) -> Vec<u8> {
+pub(super) fn api_claim_of(stream: &[u8]) -> Vec<u8> {
     [API_CLAIM_SUBJECT, b".", stream].concat()
+}
+
+/// Returns the mark with which another router of this node says that a copy is for the acking stream of its subject, or
+/// not for it. Such a router has no claims, so this one looks the stream up again.
+fn mark_of_sibling(message: &Message<'_>) -> Option<Mark> {
+    let queues = message.queue_filter.filter(|_| message.from_kind == ConnKind::Sibling)?;
+    Mark::all_in(queues).find(|mark| matches!(mark, Mark::For(_) | Mark::Not(_)))
 }
 
 impl Engine {
@@ -70,6 +77,11 @@ impl Engine {
     ) -> (u64, bool) {
         let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
         let mut marks: Vec<Mark> = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b"")).collect();
+        let skips_stream = self.claims.skips_acking_streams || mark_of_sibling(message).is_some();
+        if skips_stream {
+            let stream = self.find_acking_stream(message.account, message.subject);
+            marks.extend(stream.map(|stream| Mark::Not(stream.group)));
+        }
         let decided = self.choose_leaders(message, match_id, requester, &marks);
         for &(mark, leader) in &decided {
             self.with_leaders_headers(message, requester, leader, |engine, message| {
@@ -81,7 +93,7 @@ impl Engine {
         marks.extend(self.claims.table.newest_group_for(message.from).filter(|_| is_change(message)).map(Mark::UpTo));
         let is_answered = marks.contains(&Mark::Asked) || (requester == Some(SYSTEM_COPY) && self.has_meta_claim());
         let skips_nodes = is_answered && self.is_unwatched(message.account, message.subject);
-        self.claims.marks = Some(CopyMarks::new(&marks, skips_nodes));
+        self.claims.marks = Some(CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream));
         let (receivers, has_services) = self.dispatch(local, message, match_id, requester);
         self.claims.marks = None;
         (receivers + decided.len() as u64, has_services)
@@ -139,7 +151,7 @@ impl Engine {
 
     /// Returns the leaders whose streams take a message, but must not get it now or at all.
     fn claimants_out_of_turn(&self, message: &Message<'_>) -> Vec<Holder> {
-        let account = self.accounts.get(message.account).filter(|_| self.claims.may_be_out_of_turn(message));
+        let account = self.accounts.get(message.account).filter(|_| self.claims.may_be_delayed(message));
         let Some(account) = account else { return Vec::new() };
         let former = self.claims.table.former_claimants(message.from_cid, message.account, message.subject);
         let mut holders: Vec<Holder> = former.into_iter().filter_map(|group| self.claims.table.latest(group)).collect();
@@ -191,7 +203,7 @@ impl Engine {
     }
 
     /// A node that has fallen silent cannot withdraw its claims.
-    fn is_usable(&self, holder: &Holder) -> bool {
+    pub(super) fn is_usable(&self, holder: &Holder) -> bool {
         let system = self.server.system_account.and_then(|system| self.accounts.get(system));
         let interest = ApiInterest { conns: &self.conns, subs: &self.subs };
         let is_silent =
@@ -238,6 +250,12 @@ impl Engine {
     /// Takes a copy that is addressed to a leader one step further. Returns false if the message is no such copy.
     #[cold]
     pub(in crate::engine) fn pass_to_leader(&mut self, message: &Message<'_>) -> bool {
+        if let Some(Mark::For(_)) = mark_of_sibling(message) {
+            if let Some(stream) = self.find_acking_stream(message.account, message.subject) {
+                self.send_to_stream(message, stream);
+            }
+            return true;
+        }
         let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
         let mut marks = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b""));
         let Some((mark, group)) = marks.find_map(|mark| Some((mark, mark.addressee()?))) else { return false };
@@ -266,7 +284,7 @@ impl Engine {
         true
     }
 
-    fn send_or_wait(&mut self, message: &Message<'_>, mark: Mark, leader: Leader) {
+    pub(super) fn send_or_wait(&mut self, message: &Message<'_>, mark: Mark, leader: Leader) {
         if self.is_too_late(message, leader.group()) {
             return self.refuse(WaitingMessage::new(mark, message), Cause::Late, message.now_ns);
         }
@@ -326,7 +344,7 @@ impl Engine {
     }
 
     /// Queues a leader's copy on a route, a gateway or the link to the jetstream_node.
-    fn send_copy(&mut self, message: &Message<'_>, mark: Mark, slot: u32) {
+    pub(super) fn send_copy(&mut self, message: &Message<'_>, mark: Mark, slot: u32) {
         // The peer would close the connection on a message that has outgrown the limit.
         if self.conns.get(slot).is_some_and(|conn| message.body.len() as u64 > conn.admission.payload_max) {
             return match without_requester(message.parts().0) {

@@ -2,6 +2,7 @@
 
 mod delivery;
 mod output;
+mod streams;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,8 @@ pub(super) struct ClaimState {
     owners: [Option<u32>; 2],
     /// Set while a message is dispatched whose copies have been decided.
     pub marks: Option<CopyMarks>,
+    /// Set while a message is published that the acking streams have got a copy of.
+    skips_acking_streams: bool,
     /// Messages whose senders are yet to get an error.
     refused: Vec<delivery::Refusal>,
 }
@@ -40,9 +43,15 @@ impl ClaimState {
         !self.refused.is_empty()
     }
 
-    /// Returns false if a message is neither late nor behind others of its connection.
+    /// Returns false if every stream that takes a message can get it now.
     #[inline]
     pub fn may_be_out_of_turn(&self, message: &Message<'_>) -> bool {
+        self.skips_acking_streams || self.may_be_delayed(message)
+    }
+
+    /// Returns false if a message is neither late nor behind others of its connection.
+    #[inline]
+    fn may_be_delayed(&self, message: &Message<'_>) -> bool {
         self.table.is_late(message.from) || self.table.has_outstanding(message.from_cid, None)
     }
 

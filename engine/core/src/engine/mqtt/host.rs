@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::mqtt::endpoint::{Endpoint, Format, Receiver, Sid};
 use crate::mqtt::headers::push_number;
-use crate::mqtt::session::{Host, Parts, Token};
+use crate::mqtt::session::{Destination, Host, Parts, Sent, Token};
 use crate::mqtt::topic::push_subject;
 use crate::mqtt::{MqttEvent, MqttSettings, StoreSettings};
 use crate::subjects::reserved::MQTT_LAST_COPY_SUFFIX;
@@ -20,6 +20,7 @@ pub(super) struct SessionHost<'a> {
     engine: &'a mut Engine,
     store: Arc<Store>,
     cid: u64,
+    account: u32,
     slot: Option<u32>,
     format: Format,
     now_ns: u64,
@@ -30,7 +31,8 @@ impl<'a> SessionHost<'a> {
     /// `None` if the control plane has not opened the account's store.
     pub fn new(engine: &'a mut Engine, cid: u64, entry: &Entry, now_ns: u64) -> Option<Self> {
         let store = Arc::clone(engine.mqtt.stores.get(&entry.account)?);
-        Some(Self { engine, store, cid, slot: entry.slot, format: entry.format, now_ns, due_ns: None })
+        let (account, slot, format) = (entry.account, entry.slot, entry.format);
+        Some(Self { engine, store, cid, account, slot, format, now_ns, due_ns: None })
     }
 
     /// The earliest time that the session asked to be advanced at.
@@ -116,23 +118,49 @@ impl Host for SessionHost<'_> {
         }
     }
 
-    fn request(&mut self, message: Parts<'_>, token: Option<Token>) -> bool {
-        let mut reply = Vec::new();
-        if let Some(token) = token {
-            reply.reserve(self.store.inbox.len() + 32);
-            reply.extend_from_slice(&self.store.inbox);
-            push_number(&mut reply, self.cid);
-            reply.push(b'.');
-            token.push(&mut reply);
-            if self.slot.is_none() && matches!(token, Token::Store(_) | Token::Retain(_)) {
-                reply.extend_from_slice(MQTT_LAST_COPY_SUFFIX);
-            }
+    fn inbox(&self, token: Token) -> Vec<u8> {
+        let mut reply = Vec::with_capacity(self.store.inbox.len() + 32);
+        reply.extend_from_slice(&self.store.inbox);
+        push_number(&mut reply, self.cid);
+        reply.push(b'.');
+        token.push(&mut reply);
+        if self.slot.is_none() && matches!(token, Token::Store(_) | Token::Retain(_)) {
+            reply.extend_from_slice(MQTT_LAST_COPY_SUFFIX);
         }
+        reply
+    }
+
+    fn request(&mut self, message: Parts<'_>, token: Option<Token>) -> bool {
+        let reply = token.map(|token| self.inbox(token)).unwrap_or_default();
         self.engine.publish_from_store(self.store.slot, message, &reply, self.now_ns) > 0
     }
 
     fn publish(&mut self, message: Parts<'_>, reply: &[u8]) {
         self.engine.publish_parts(self.slot.unwrap_or(self.store.slot), message, reply, self.now_ns);
+    }
+
+    fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8]) {
+        let (slot, now_ns) = (self.slot.unwrap_or(self.store.slot), self.now_ns);
+        self.engine.without_acking_streams(|engine| {
+            engine.publish_parts(slot, message, reply, now_ns);
+        });
+    }
+
+    fn announced_streams(&self) -> u64 {
+        self.engine.stream_subjects.additions()
+    }
+
+    fn list_destinations(&mut self, message: Parts<'_>, has_reply: bool) -> Vec<Destination> {
+        let slot = self.slot.unwrap_or(self.store.slot);
+        self.engine.list_stream_destinations((slot, self.account), message, has_reply)
+    }
+
+    fn send_to_stream(&mut self, to: &Destination, message: Parts<'_>, reply: &[u8]) -> Sent {
+        self.engine.send_stream_copy((self.store.slot, self.account), to, message, reply, self.now_ns)
+    }
+
+    fn relay_response(&mut self, response: Parts<'_>) {
+        self.engine.relay_stream_response((self.store.slot, self.account), response, self.now_ns);
     }
 
     fn subscribe(&mut self, sid: Sid, subject: &[u8], queue: Option<&[u8]>) {

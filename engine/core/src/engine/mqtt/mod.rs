@@ -9,6 +9,7 @@ mod control;
 mod host;
 mod input;
 mod publish;
+mod user_streams;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};

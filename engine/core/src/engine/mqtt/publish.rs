@@ -239,7 +239,7 @@ impl Engine {
 
     pub(super) fn will_message(&self, will: &Publish<'_>, subject: &[u8], reply: &[u8], now_ns: u64) -> Message {
         let live = Parts { subject, headers: &Block::live(will, subject).finish(), payload: will.payload };
-        Message::new(will, live, reply, None, self.mqtt.clock.now_ms(now_ns))
+        Message::new(will, live, reply, None, self.mqtt.clock.now_ms(now_ns)).into_will()
     }
 
     /// Publishes from an account's store connection. Only API requests are mapped, for the sake of domains.

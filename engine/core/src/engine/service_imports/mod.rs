@@ -253,7 +253,7 @@ impl Engine {
         Some(self.open_response(response, message.now_ns))
     }
 
-    fn open_response(&mut self, response: PendingResponse, now_ns: u64) -> (ResponseId, Box<[u8]>) {
+    pub(super) fn open_response(&mut self, response: PendingResponse, now_ns: u64) -> (ResponseId, Box<[u8]>) {
         let opened = self.services.responses.open(response, now_ns);
         while let Some((account, prefix)) = self.services.responses.take_new_prefix() {
             self.advertise_service_replies(account, &prefix);

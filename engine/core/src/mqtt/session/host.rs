@@ -13,6 +13,22 @@ pub(crate) struct Parts<'a> {
     pub payload: &'a [u8],
 }
 
+/// A subject in an account, under which a stream may store a client's message.
+#[derive(Debug, Clone)]
+pub(crate) struct Destination {
+    pub account: u32,
+    pub subject: Box<[u8]>,
+}
+
+/// What has become of the copy for a [`Destination`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sent {
+    Yes,
+    /// The stream has no leader.
+    NoReceiver,
+    NoStream,
+}
+
 /// Identifies a request in its reply subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Token {
@@ -20,6 +36,8 @@ pub(crate) enum Token {
     Retain(u64),
     /// Stores the client's message with this number for subscribers.
     Store(u64),
+    /// Stores the client's message with this number in the user's stream at the destination with this index.
+    Stream(u64, u16),
     /// Writes this version of the in-flight record.
     Record(u64),
     /// Requeues the pending messages of this subscription.
@@ -35,6 +53,7 @@ impl Token {
         let (kind, number) = match self {
             Self::Retain(number) => (b'r', number),
             Self::Store(number) => (b's', number),
+            Self::Stream(number, index) => (b'u', number << 16 | u64::from(index)),
             Self::Record(version) => (b'w', version),
             Self::Requeue(number) => (b'q', number.into()),
             Self::Ack(id, seq) => (b'a', seq << 16 | u64::from(id)),
@@ -50,6 +69,7 @@ impl Token {
         Some(match kind {
             b'r' => Self::Retain(number),
             b's' => Self::Store(number),
+            b'u' => Self::Stream(number >> 16, number as u16),
             b'w' => Self::Record(number),
             b'q' => Self::Requeue(number.try_into().ok()?),
             b'a' => Self::Ack(number as u16, number >> 16),
@@ -84,10 +104,21 @@ pub(crate) trait Host {
     /// Starts or stops holding back live messages.
     fn hold_live(&mut self, hold: bool);
 
+    /// Returns the reply subject whose messages arrive with `token`.
+    fn inbox(&self, token: Token) -> Vec<u8>;
     /// Sends a message to JetStream. Its response arrives with `token`. Returns false if it had no receiver.
     fn request(&mut self, message: Parts<'_>, token: Option<Token>) -> bool;
     /// Publishes a message of the client, whose subject is already mapped and permitted.
     fn publish(&mut self, message: Parts<'_>, reply: &[u8]);
+    /// Like `publish`, for a message that the streams at its destinations have got already.
+    fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8]);
+    /// Returns a number that grows whenever a subject may have got a stream.
+    fn announced_streams(&self) -> u64;
+    /// Returns where the user's streams store a message of the client, in its account and through service imports.
+    fn list_destinations(&mut self, message: Parts<'_>, has_reply: bool) -> Vec<Destination>;
+    fn send_to_stream(&mut self, to: &Destination, message: Parts<'_>, reply: &[u8]) -> Sent;
+    /// Publishes a stream's response to the reply subject of a client's message.
+    fn relay_response(&mut self, response: Parts<'_>);
     fn subscribe(&mut self, sid: Sid, subject: &[u8], queue: Option<&[u8]>);
     fn unsubscribe(&mut self, sid: Sid);
     fn set_receiver(&mut self, number: u32, receiver: Option<Receiver>);

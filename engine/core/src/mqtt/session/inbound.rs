@@ -11,6 +11,8 @@ use crate::mqtt::headers::Block;
 use crate::mqtt::session::host::{Host, Parts, Token};
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::store::{Attempt, Failure, PubAck};
+use crate::mqtt::session::stream_copies::StreamCopies;
+use crate::protocol::header_fields;
 use crate::protocol::publisher_header::{restamp, Stamp};
 use crate::subjects::reserved::{MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 
@@ -24,6 +26,7 @@ const REJECTION_DELAY_NS: u64 = 250_000_000;
 const ELECTION_DELAY_NS: u64 = 500_000_000;
 /// Room for the `Nats-Msg-Id` header.
 const MESSAGE_ID_BYTES: usize = 52;
+const MESSAGE_ID: &str = "Nats-Msg-Id";
 
 /// A mapped and permitted message, with the headers of its copies.
 pub(crate) struct Message {
@@ -35,6 +38,11 @@ pub(crate) struct Message {
     stored: Vec<u8>,
     /// Empty unless the message is retained.
     retained: Vec<u8>,
+    /// The headers of the copies for the user's streams. Empty if they are those of the live copy.
+    identified: Vec<u8>,
+    qos: u8,
+    /// No client is left that could be told of a refusal by the user's streams, so they get the live copy.
+    is_will: bool,
 }
 
 impl Message {
@@ -47,6 +55,9 @@ impl Message {
             live: live.headers.into(),
             stored: Vec::new(),
             retained: Vec::new(),
+            identified: Vec::new(),
+            qos: publish.qos,
+            is_will: false,
         };
         if publish.qos > 0 {
             message.stored = Block::stored(publish, session, wall_ms).finish();
@@ -61,6 +72,24 @@ impl Message {
         message
     }
 
+    pub fn into_will(self) -> Self {
+        Self { is_will: true, ..self }
+    }
+
+    /// Lets the streams drop a repetition. In the user's streams, an ID that the client has chosen takes precedence.
+    fn with_id(mut self, session: u64, number: u64) -> Self {
+        let line = format!("{MESSAGE_ID}:{session:016x}.{number:x}");
+        self.stored = with_header(self.stored, line.as_bytes());
+        if !header_fields(&self.live).any(|(name, _)| name == MESSAGE_ID.as_bytes()) {
+            self.identified = with_header(self.live.clone(), line.as_bytes());
+        }
+        self
+    }
+
+    fn live_parts(&self) -> Parts<'_> {
+        Parts { subject: &self.subject, headers: &self.live, payload: &self.payload }
+    }
+
     /// Gives every copy `stamp` as its only stamp.
     pub fn restamped(mut self, stamp: Option<Stamp<'_>>) -> Self {
         [&mut self.live, &mut self.stored, &mut self.retained].into_iter().for_each(|block| restamp(block, stamp));
@@ -70,7 +99,8 @@ impl Message {
     /// The size of the largest copy.
     pub fn bytes(&self) -> usize {
         let stored = if self.stored.is_empty() { 0 } else { self.stored.len() + MESSAGE_ID_BYTES };
-        self.payload.len() + self.live.len().max(stored).max(self.retained.len())
+        let live = if self.qos == 2 { self.live.len() + MESSAGE_ID_BYTES } else { self.live.len() };
+        self.payload.len() + live.max(stored).max(self.retained.len())
     }
 
     fn send(&self, host: &mut impl Host, step: Step, number: u64) -> bool {
@@ -109,14 +139,42 @@ struct Item {
     is_resent: bool,
     awaits_response: bool,
     error: Option<String>,
+    copies: StreamCopies,
+}
+
+impl Item {
+    /// Sends the copies that the user's streams have not answered. Returns whether one of them had a receiver.
+    fn send_copies(&mut self, host: &mut impl Host, number: u64) -> bool {
+        let Some(message) = &self.message else { return false };
+        let headers = if message.identified.is_empty() { &message.live } else { &message.identified };
+        let copy = Parts { headers, ..message.live_parts() };
+        // Nothing waits for a QoS 0 message, which is only here to keep its place among the others.
+        let needs_answer = self.qos > 0;
+        let has_receiver = self.copies.send(host, needs_answer, |host, index, to| {
+            let reply = if needs_answer { host.inbox(Token::Stream(number, index)) } else { message.reply.to_vec() };
+            host.send_to_stream(to, copy, &reply)
+        });
+        self.awaits_response = self.copies.is_awaited();
+        has_receiver && needs_answer
+    }
 }
 
 /// The steps of a batch. A new subscriber either gets a message live or finds it retained, because it is retained first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Record,
+    /// The user's streams come first, so that a message which they refuse reaches no subscriber.
+    Streams,
     Retain,
     Store,
+    /// Streams that were announced during the other steps, as after a restart of the jetstream_node.
+    LateStreams,
+}
+
+impl Step {
+    fn is_for_user_streams(self) -> bool {
+        matches!(self, Self::Streams | Self::LateStreams)
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -135,6 +193,8 @@ pub(super) struct Inbound {
     /// The number of the first queued item.
     first: u64,
     batch: Option<Batch>,
+    /// The value of [`Host::announced_streams`] when the batch looked for its streams.
+    announced_streams: u64,
     /// QoS 2 messages without a PUBREL, with the number in their `Nats-Msg-Id` until they are known to be stored.
     received: BTreeMap<u16, Option<u64>>,
     /// How many of them may be from earlier connections. The client's quota starts anew with each connection.
@@ -168,14 +228,22 @@ impl Inbound {
                 self.last_number += 1;
                 Some(self.last_number)
             });
-            message = message.zip(number).map(|(message, number)| {
-                let line = format!("Nats-Msg-Id:{session:016x}.{number:x}");
-                Message { stored: with_header(message.stored, line.as_bytes()), ..message }
-            });
+            message = message.zip(number).map(|(message, number)| message.with_id(session, number));
         }
         self.queued_bytes += message.as_ref().map_or(0, Message::bytes);
         let version = if qos == 2 { record.version() } else { 0 };
-        self.queue.push_back(Item { qos, id, code, message, version, is_resent, awaits_response: false, error: None });
+        let copies = StreamCopies::default();
+        self.queue.push_back(Item {
+            qos,
+            id,
+            code,
+            message,
+            version,
+            is_resent,
+            awaits_response: false,
+            error: None,
+            copies,
+        });
     }
 
     /// Handles PUBREL. After PUBCOMP the client reuses the identifier, so the record must have forgotten it by then.
@@ -209,6 +277,33 @@ impl Inbound {
         }
     }
 
+    /// Handles the response of one of the user's streams to the copy `index` of the message `number`.
+    pub fn on_stream_response(
+        &mut self,
+        host: &mut impl Host,
+        (number, index): (u64, u16),
+        headers: &[u8],
+        payload: &[u8],
+    ) {
+        let Some(batch) = self.batch.as_mut().filter(|batch| batch.step.is_for_user_streams()) else { return };
+        let item = number.checked_sub(self.first).and_then(|at| self.queue.get_mut(usize::try_from(at).ok()?));
+        let Some(item) = item else { return };
+        let response = PubAck::parse_sole(headers, payload);
+        if response == PubAck::Ignored || !item.copies.on_answer(index) {
+            return;
+        }
+        if let PubAck::Rejected(error) = response {
+            item.error = Some(error);
+        }
+        if let Some(message) = item.message.as_ref().filter(|message| !message.reply.is_empty()) {
+            host.relay_response(Parts { subject: &message.reply, headers, payload });
+        }
+        if item.awaits_response && !item.copies.is_awaited() {
+            item.awaits_response = false;
+            batch.unanswered -= 1;
+        }
+    }
+
     pub fn retry_soon(&mut self, host: &impl Host) {
         self.batch.iter_mut().for_each(|batch| batch.attempt.hurry(host.now_ns() + ELECTION_DELAY_NS));
     }
@@ -232,13 +327,32 @@ impl Inbound {
             match batch.step {
                 _ if batch.unanswered > 0 => break,
                 Step::Record if !self.queue.iter().take(batch.length).all(is_recorded) => break,
-                Step::Record if is_reading && self.queue.iter().take(batch.length).any(is_retained) => break,
-                Step::Record => self.begin(host, batch.length, Step::Retain),
+                Step::Record => self.begin_streams(host, batch.length, Step::Streams),
+                Step::Streams if is_reading && self.queue.iter().take(batch.length).any(is_retained) => break,
+                Step::Streams => self.begin(host, batch.length, Step::Retain),
                 Step::Retain => self.begin(host, batch.length, Step::Store),
-                Step::Store => self.finish(host, batch.length, record)?,
+                Step::Store if self.announced_streams != host.announced_streams() => {
+                    self.begin_streams(host, batch.length, Step::LateStreams)
+                }
+                Step::Store | Step::LateStreams => self.finish(host, batch.length, record)?,
             }
         }
         Ok(())
+    }
+
+    fn begin_streams(&mut self, host: &mut impl Host, length: usize, step: Step) {
+        self.announced_streams = host.announced_streams();
+        let mut unanswered = 0;
+        for item in self.queue.iter_mut().take(length).filter(|item| item.error.is_none()) {
+            let Some(message) = item.message.as_ref().filter(|message| !message.is_will) else { continue };
+            if item.copies.is_empty() {
+                item.copies =
+                    StreamCopies::new(host.list_destinations(message.live_parts(), !message.reply.is_empty()));
+            }
+            item.awaits_response = item.copies.is_open();
+            unanswered += usize::from(item.awaits_response);
+        }
+        self.batch = Some(Batch { length, step, unanswered, attempt: Attempt::new(host) });
     }
 
     fn begin(&mut self, host: &impl Host, length: usize, step: Step) {
@@ -258,6 +372,28 @@ impl Inbound {
         if !batch.attempt.is_due(host, "storing a message")? {
             return Ok(());
         }
+        let has_receiver = match batch.step.is_for_user_streams() {
+            true => self.send_to_user_streams(host, batch),
+            false => self.send_to_mqtt_stream(host, batch),
+        };
+        batch.attempt.sent(host, has_receiver);
+        Ok(())
+    }
+
+    /// Returns whether any copy had a receiver, because an early retry would store that one twice.
+    fn send_to_user_streams(&mut self, host: &mut impl Host, batch: &mut Batch) -> bool {
+        let mut has_receiver = false;
+        for (item, number) in self.queue.iter_mut().take(batch.length).zip(self.first..) {
+            if item.awaits_response {
+                has_receiver |= item.send_copies(host, number);
+                batch.unanswered -= usize::from(!item.awaits_response);
+            }
+        }
+        has_receiver
+    }
+
+    /// Returns whether every request had a receiver.
+    fn send_to_mqtt_stream(&mut self, host: &mut impl Host, batch: &mut Batch) -> bool {
         let mut has_receiver = true;
         for (item, number) in self.queue.iter_mut().take(batch.length).zip(self.first..) {
             match &item.message {
@@ -269,8 +405,7 @@ impl Inbound {
                 _ => {}
             }
         }
-        batch.attempt.sent(host, has_receiver);
-        Ok(())
+        has_receiver
     }
 
     /// Publishes and acknowledges a batch. MQTT 3.1.1 has no negative acknowledgement, so a rejection ends the session.
@@ -335,10 +470,9 @@ impl Inbound {
 }
 
 fn publish(host: &mut impl Host, item: &Item) {
-    if let Some(message) = &item.message {
-        host.publish(
-            Parts { subject: &message.subject, headers: &message.live, payload: &message.payload },
-            &message.reply,
-        );
+    let Some(message) = &item.message else { return };
+    match item.copies.is_empty() {
+        true => host.publish(message.live_parts(), &message.reply),
+        false => host.publish_to_subscribers(message.live_parts(), &message.reply),
     }
 }

@@ -13,11 +13,12 @@ mod responses;
 mod retained;
 mod sharing;
 mod store;
+mod stream_copies;
 mod subscriptions;
 
 use self::changes::Change;
 pub(crate) use self::changes::SubscriptionLimits;
-pub(crate) use self::host::{Host, Parts, Token};
+pub(crate) use self::host::{Destination, Host, Parts, Sent, Token};
 use self::inbound::Inbound;
 pub(crate) use self::inbound::{Message, WAITING_MAX};
 use self::outbound::Outbound;
@@ -189,6 +190,7 @@ impl Session {
             Token::Retain(_) | Token::Store(_) => {
                 self.inbound.on_response(host, token, PubAck::parse(payload, &host.store().domain))
             }
+            Token::Stream(number, index) => self.inbound.on_stream_response(host, (number, index), headers, payload),
             Token::Record(version) => self.record.on_response(version, PubAck::parse(payload, &host.store().domain))?,
             _ if self.is_closed => {}
             Token::Requeue(number) => self.subscriptions.on_requeued(host, number, payload),

@@ -46,6 +46,15 @@ impl PubAck {
             false => Self::Ignored,
         }
     }
+
+    /// Parses the response to a copy that only one stream has got, so that its domain does not matter.
+    pub fn parse_sole(headers: &[u8], payload: &[u8]) -> Self {
+        // A stream accepts a part of an atomic batch with an empty response.
+        if payload.starts_with(br#"{"stream":"#) || (headers.is_empty() && payload.is_empty()) {
+            return Self::Stored { is_duplicate: payload.ends_with(b"true}") };
+        }
+        Self::parse(payload, "")
+    }
 }
 
 /// Why a session cannot continue.

@@ -4,7 +4,7 @@
 use crate::connections::Conn;
 use crate::protocol::claim::{Mark, Receipt};
 use crate::protocol::trace_headers::set_header;
-use crate::protocol::Message;
+use crate::protocol::{ConnKind, Message};
 use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::api_subject::ApiSubject;
 use crate::role_link::publish_group;
@@ -22,17 +22,29 @@ pub(crate) struct CopyMarks {
     pub(super) skips_nodes: bool,
     /// A router keeps the message for a stream's replacement, so the stream that is draining must not get it too.
     pub(super) awaits_swap: bool,
+    /// The stream of the subject has got a copy of its own from this node.
+    skips_stream: bool,
 }
 
 impl CopyMarks {
     pub(crate) fn new(marks: &[Mark], skips_nodes: bool) -> Self {
         let awaits_swap = marks.iter().any(|mark| matches!(mark, Mark::Not(group) if group.is_swap()));
-        Self { list: marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" "), skips_nodes, awaits_swap }
+        let list = marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" ");
+        Self { list, skips_nodes, awaits_swap, skips_stream: false }
+    }
+
+    pub(crate) fn skipping_stream(self, skips_stream: bool) -> Self {
+        Self { skips_stream, ..self }
     }
 
     /// Returns what to add to the queue list of a peer's copy.
     pub(super) fn listed_for(&self, conn: &Conn) -> Option<&[u8]> {
-        (conn.follows_claims() && !self.list.is_empty()).then_some(self.list.as_bytes())
+        let is_marked = match &conn.gateway {
+            // Another meta group may have a stream with the same number.
+            Some(gateway) if self.skips_stream && !gateway.shares_meta_group => false,
+            _ => conn.follows_claims() || (self.skips_stream && conn.kind == ConnKind::Sibling),
+        };
+        (is_marked && !self.list.is_empty()).then_some(self.list.as_bytes())
     }
 }
 

@@ -1,0 +1,234 @@
+"""PUBACK and PUBREC for a topic that a stream of the user stores."""
+
+import base64
+import os
+import signal
+
+import pytest
+import trio
+
+from tests.kit.clusters import connected_client
+from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.jetstream_superclusters import Supercluster
+from tests.kit.mqtt import mqtt_block, mqtt_config, unique
+from tests.kit.raw_mqtt import DUP, PUBACK, PUBREC, ack, raw_mqtt
+from tests.kit.servers import ServerKind, running_server
+
+QUOTA_EXCEEDED = 0x97
+PATIENT = 'js_api_timeout: "60s"'
+
+
+async def read_stream(js, name):
+    count = (await js.state(name))["last_seq"]
+    messages = [(await js.api(f"STREAM.MSG.GET.{name}", seq=seq))["message"] for seq in range(1, count + 1)]
+    return [base64.b64decode(message["data"]) for message in messages]
+
+
+async def publish_once(connection, topic, payload, qos):
+    """Return the reason code of the PUBACK or PUBREC. The payload is one byte, which also is the packet identifier."""
+    await connection.send(connection.publish_packet(topic, payload, qos=qos, id=payload[0]))
+    first, body = await connection.next_packet()
+    assert (first, body[1]) == (PUBACK if qos == 1 else PUBREC, payload[0])
+    return body[2] if len(body) > 2 else 0
+
+
+async def check_full_stream(broker, js, name, qos=1):
+    """The stream has room for two messages. A subscriber gets exactly those, and without a reply subject."""
+    async with raw_mqtt(broker, version=5) as device, connected_client(broker) as service:
+        await service.subscribe(f"{name}.*")
+        await service.ping_pong()
+        await device.connect(unique())
+        codes = [await publish_once(device, f"{name}/a", payload, qos) for payload in (b"1", b"2", b"3")]
+        assert codes == [0, 0, QUOTA_EXCEEDED]
+        await device.send(device.publish_packet(f"{name}/a", b"end"))
+        received = [await service.expect_message() for _ in range(3)]
+        assert [message.payload for message in received] == [b"1", b"2", b"end"]
+        assert not any(message.reply for message in received)
+    assert await read_stream(js, name) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+async def test_refusal_of_the_stream_is_the_reason_code(server, qos):
+    name = unique()
+    async with jetstream_client(server) as js:
+        await js.create_stream(name, max_msgs=2, discard="new")
+        await check_full_stream(server, js, name, qos)
+
+
+async def test_refused_message_is_not_retained_or_queued(server, mqtt5):
+    name, device = unique(), await mqtt5(server)
+    async with jetstream_client(server) as js:
+        await js.create_stream(name, max_msg_size=200)
+    await device.subscribe(f"{name}/a", 1)
+    assert await device.publish(f"{name}/a", "m" * 200, 1, retain=True) == QUOTA_EXCEEDED
+    await device.subscribe(f"{name}/#", 1)
+    await device.expect_nothing()
+
+
+async def test_mqtt3_client_is_disconnected_without_a_puback(server):
+    name = unique()
+    async with jetstream_client(server) as js, raw_mqtt(server) as device:
+        await js.create_stream(name, max_msgs=1, discard="new")
+        await device.connect(unique())
+        await device.send(*(device.publish_packet(f"{name}/a", b"m", qos=1, id=number) for number in (1, 2)))
+        await device.expect(ack(PUBACK, 1))
+        await device.expect_closed()
+
+
+async def test_qos2_message_that_is_sent_again_is_stored_once(server):
+    """The stream stores the second message, but the refusal of the first ends the connection before its PUBREC."""
+    name, client_id = unique(), unique()
+    async with jetstream_client(server) as js:
+        await js.create_stream(name, max_msg_size=200)
+        async with raw_mqtt(server) as device:
+            await device.connect(client_id, clean=False)
+            large = device.publish_packet(f"{name}/a", b"m" * 200, qos=2, id=1)
+            await device.send(large, device.publish_packet(f"{name}/a", b"small", qos=2, id=2))
+            await device.expect_closed()
+        assert await read_stream(js, name) == [b"small"]
+        async with raw_mqtt(server) as device:
+            assert await device.connect(client_id, clean=False)
+            await device.send(device.publish_packet(f"{name}/a", b"small", qos=2, id=2, flags=DUP))
+            await device.expect(ack(PUBREC, 2))
+        assert await read_stream(js, name) == [b"small"]
+
+
+@pytest.mark.parametrize("no_ack", [False, True])
+async def test_stream_has_each_message_once_and_in_order(server, no_ack):
+    name, payloads = unique(), [b"%d" % number for number in range(30)]
+    async with jetstream_client(server) as js, raw_mqtt(server) as device:
+        await js.create_stream(name, no_ack=no_ack)
+        await device.connect(unique())
+        packets = [
+            device.publish_packet(f"{name}/a", payload, qos=(number + 1) % 3, id=number + 1)
+            for number, payload in enumerate(payloads)
+        ]
+        await device.send(*packets)
+        for _ in range(20):
+            assert (await device.next_packet())[0] in (PUBACK, PUBREC)
+        await js.wait_for_messages(name, len(payloads))
+        assert await read_stream(js, name) == payloads
+
+
+async def test_will_reaches_subscribers_although_its_stream_is_full(server, mqtt5):
+    name, watcher = unique(), await mqtt5(server)
+    async with jetstream_client(server) as js:
+        await js.create_stream(name, max_msgs=1, discard="new")
+        await js.publish(f"{name}.a")
+    await watcher.subscribe(f"{name}/a", 1)
+    device = await mqtt5(server, will={"topic": f"{name}/a", "payload": "gone", "qos": 1})
+    device.cut()
+    assert await watcher.payloads(1) == [b"gone"]
+
+
+IMPORTS = """accounts {
+    DEVICES {
+        jetstream: enabled, users: [{ user: device, password: device }]
+        mappings { "old.*": "sales.{{wildcard(1)}}" }
+        imports: [{ service: { account: BOOKS, subject: "in.*" }, to: "sales.*" }]
+        exports: [{ stream: "sales.*" }]
+    }
+    BOOKS {
+        jetstream: enabled, users: [{ user: books, password: books }]
+        mappings { "in.*": "booked.{{wildcard(1)}}" }
+        exports: [{ service: "in.*" }]
+    }
+    WATCHER {
+        jetstream: enabled, users: [{ user: watcher, password: watcher }]
+        imports: [{ stream: { account: DEVICES, subject: "sales.*" } }]
+    }
+}"""
+
+
+async def test_mappings_and_service_imports_lead_to_streams_and_a_stream_import_only_listens(mqtt5):
+    async with (
+        running_server(ServerKind.NATSFLEET, config=mqtt_config() + IMPORTS) as server,
+        jetstream_client(server, "device") as own,
+        jetstream_client(server, "books") as books,
+        jetstream_client(server, "watcher") as watcher,
+    ):
+        await own.create_stream("SALES", subjects=["sales.*"])
+        await books.create_stream("BOOKED", subjects=["booked.*"], max_msgs=3, discard="new")
+        await watcher.create_stream("SEEN", subjects=["sales.*"], max_msgs=2, discard="new")
+        device = await mqtt5(server, user="device", password="device")
+        assert [await device.publish("old/a", payload, 1) for payload in "1234"] == [0, 0, 0, QUOTA_EXCEEDED]
+        assert await read_stream(own, "SALES") == [b"1", b"2", b"3", b"4"]
+        assert await read_stream(books, "BOOKED") == [b"1", b"2", b"3"]
+        assert await read_stream(watcher, "SEEN") == [b"1", b"2"]
+
+
+async def test_every_router_of_a_node_waits_for_the_stream():
+    async with (
+        running_server(ServerKind.NATSFLEET, config=mqtt_config() + "fleet { routers: 3 }") as server,
+        jetstream_client(server) as js,
+    ):
+        # The kernel chooses the router of each connection.
+        for _ in range(8):
+            name = unique()
+            await js.create_stream(name, max_msgs=2, discard="new")
+            await check_full_stream(server, js, name)
+
+
+async def test_publish_during_a_restart_of_jetstream_gets_the_refusal():
+    async with (
+        running_server(ServerKind.NATSFLEET, config=mqtt_config(PATIENT)) as server,
+        jetstream_client(server) as js,
+        raw_mqtt(server, version=5) as device,
+    ):
+        await js.create_stream("S", max_msgs=1, discard="new")
+        await device.connect("device")
+        assert await publish_once(device, "S/a", b"1", 1) == 0
+        os.kill(server.role_pid("nf-jetstream"), signal.SIGKILL)
+        await device.send(device.publish_packet("S/a", b"2", qos=1, id=2))
+        first, body = await device.next_packet(within_s=60)
+        assert (first, body[2:3]) == (PUBACK, bytes([QUOTA_EXCEEDED]))
+
+
+async def test_every_node_waits_for_the_stream_also_while_its_host_is_down(tmp_path, mqtt5):
+    async with jetstream_cluster(tmp_path, more=mqtt_block(PATIENT)) as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("MOVING", num_replicas=3)
+        for replicas in (1, 3):
+            for broker in cluster.servers.values():
+                name = unique()
+                await js.create_stream(name, num_replicas=replicas, max_msgs=2, discard="new")
+                await check_full_stream(broker, js, name)
+
+        device, payloads = await mqtt5(cluster.servers["n1"]), [b"%d" % number for number in range(200)]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(device.publish_all, "MOVING/a", payloads, 2)
+            for leader in ("n2", "n3"):
+                await cluster.transfer_leadership("MOVING", to=leader, via="n1")
+        assert await read_stream(js, "MOVING") == payloads
+
+        host = "n1"
+        while host == "n1":
+            name = unique()
+            host = (await js.create_stream(name, num_replicas=1))["cluster"]["leader"]
+        async with raw_mqtt(cluster.servers["n1"]) as waiting:
+            await waiting.connect("waiting")
+            await cluster.kill(host)
+            await cluster.wait_for_new_leader("$MQTT_msgs", via="n1", excluding=[host])
+            await waiting.send(waiting.publish_packet(f"{name}/a", b"m", qos=1))
+            assert await device.publish("unstored", "m", 1) == 0
+            await waiting.ping()
+            await cluster.start(host)
+            assert await waiting.next_packet(within_s=60) == (PUBACK, b"\0\1")
+        assert await read_stream(js, name) == [b"m"]
+
+
+async def test_publisher_waits_for_a_stream_in_another_cluster(fleet):
+    sites = Supercluster(fleet, A=1, B=2)
+    sites.start("A", "B", more=mqtt_block("no_auth_user: app"))
+    await sites.wait_for_group("A", "B")
+    broker = await sites.server("a1")
+    async with jetstream_client(broker, "app") as js:
+        for replicas in (1, 2):
+            name = unique()
+            config = {"num_replicas": replicas, "placement": {"cluster": "B"}, "max_msgs": 2, "discard": "new"}
+            await sites.create("a1", name, subjects=[f"{name}.>"], **config)
+            async with raw_mqtt(broker, version=5) as device:
+                await device.connect(unique())
+                codes = [await publish_once(device, f"{name}/a", payload, 1) for payload in (b"1", b"2", b"3")]
+            assert codes == [0, 0, QUOTA_EXCEEDED]
+            assert await read_stream(js, name) == [b"1", b"2"]
