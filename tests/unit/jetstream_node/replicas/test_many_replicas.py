@@ -37,9 +37,11 @@ async def test_a_start_and_a_reload_open_one_batch_per_turn():
         opened.append((turns.count, assignment.group))
         raise ApiError(ErrorCode.STREAM_CREATE_FAILED, "damaged")
 
+    account = SimpleNamespace(name="A", limits=object())
+    stream = SimpleNamespace(name="S", config=machine.by_group[GROUPS[0]].config)
     reconciler = Reconciler(
         machine,
-        SimpleNamespace(by_group=dict.fromkeys(GROUPS, (SimpleNamespace(limits=object()), None))),
+        SimpleNamespace(by_group=dict.fromkeys(GROUPS, (account, stream))),
         SimpleNamespace(open=fail_to_open),
         lifecycle=None,
         claims=SimpleNamespace(is_enabled=False),
