@@ -85,7 +85,10 @@ impl Model {
             traffic.in_bytes += bytes;
         }
         let (subject, reply) = (&message.subject, &message.reply);
-        if [&b"_R_."[..], b"_GR_.", b"$JS."].iter().any(|reserved| reply.starts_with(reserved)) {
+        let is_reserved = [&b"_R_."[..], b"_GR_.", b"$JS."].iter().any(|reserved| reply.starts_with(reserved));
+        let may_publish_reply = client.can_publish(reply) && !reply.starts_with(b"$NRG.");
+        let is_protected = reply.starts_with(b"$") && client.permissions.is_some();
+        if is_reserved || (is_protected && !may_publish_reply) {
             let text = format!("Permissions Violation for Publish with Reply of {}", quote(reply));
             plan.before.push(err(&text));
             plan.violations.push((Violation::Reply, reply.clone(), Vec::new()));

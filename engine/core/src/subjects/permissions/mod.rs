@@ -182,8 +182,8 @@ impl Permissions {
         self.can_subscribe(subject, None) || mqtt_original(subject).is_some_and(is_allowed)
     }
 
-    /// Returns true if the subscription is allowed. Wildcards in `subject` are matched as ordinary tokens, so `allow
-    /// a.*` admits `a.>` but not `*.b`. A subscription broader than a deny entry is allowed; see
+    /// Returns true if the subscription is allowed. An allow entry must cover `subject`, so `a.*` admits neither `a.>`
+    /// nor `*.b`. A subscription broader than a deny entry is allowed; see
     /// [`Permissions::delivery_filter_needed`].
     pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         if let Some(allow) = &self.subscribe_allow {

@@ -298,6 +298,12 @@ fn naive_has_queue_rule(entries: &Entries, subject: &str) -> bool {
     entries.iter().any(|(entry, queue)| queue.is_some() && subject::matches(entry.as_bytes(), subject.as_bytes()))
 }
 
+/// Drops the entries that have `*` where the subscription has `>`.
+fn without_narrower(mut entries: Entries, subscription: &str) -> Entries {
+    entries.retain(|(entry, _)| !entry.split('.').zip(subscription.split('.')).any(|pair| pair == ("*", ">")));
+    entries
+}
+
 proptest! {
     #[test]
     fn publish_matches_naive_model(
@@ -329,6 +335,7 @@ proptest! {
             ..PermissionsSpec::default()
         };
         let permissions = Permissions::compile(&spec).unwrap();
+        let allow = allow.map(|allow| without_narrower(allow, &subject));
         let allowed = allow.as_ref().is_none_or(|allow| match &queue {
             Some(queue) if naive_has_queue_rule(allow, &subject) => naive_queue(allow, &subject, queue),
             _ => naive_plain(allow, &subject),
