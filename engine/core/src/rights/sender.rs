@@ -182,6 +182,7 @@ impl Sender<'_> {
         for demand in list_api_demands(request, payload).map_err(Refusal::InvalidJson)? {
             let (setting, missing) = match demand {
                 Demand::Deliver(to) => ("the deliver subject", Some(to).filter(|to| !self.may_name(account, to))),
+                Demand::Republish(filter) if self.republishes_to_itself(account, prefix, &filter) => continue,
                 Demand::Republish(filter) => ("republish", self.find_denied_output(account, filter)),
                 Demand::DeadLetters(name) => ("the dead letter stream", self.find_denied_input(account, prefix, &name)),
                 Demand::AskOrigin(to) => ("the external API", Some(to).filter(|to| !self.may_ask(account, to))),
@@ -201,6 +202,17 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Whether the sender can write to all streams of another account, and imports `filter` from it as a stream.
+    fn republishes_to_itself(&self, exporter: u32, api_prefix: &[u8], filter: &[u8]) -> bool {
+        let imports_of = |account| Some(&self.accounts.get(account)?.imported.as_ref()?.imports);
+        let Some(own) = imports_of(self.account) else { return false };
+        let is_imported =
+            own.streams.iter().any(|each| each.exporter == exporter && subject::covers(&each.remote, filter));
+        let mut services = imports_of(exporter).into_iter().flat_map(|imports| &imports.services);
+        let leads_on = services.any(|service| subject::intersection(&service.local, filter).is_some());
+        is_imported && !leads_on && self.find_denied_update(exporter, api_prefix, b"*").is_none()
+    }
+
     /// Returns a filter that the sender may not publish to, among `filter` and those that it is mapped to.
     fn find_denied_output(&self, account: u32, filter: Vec<u8>) -> Option<Vec<u8>> {
         if !self.may_publish(account, &filter) {
@@ -218,8 +230,10 @@ impl Sender<'_> {
     /// Returns a subject of the stream that the sender may not publish to.
     fn find_denied_input(&self, account: u32, api_prefix: &[u8], stream: &[u8]) -> Option<Vec<u8>> {
         let announcements = self.list_announcements(account, stream);
-        if announcements.is_empty() {
-            return self.find_denied_update(account, api_prefix, stream);
+        let denied_update = self.find_denied_update(account, api_prefix, stream);
+        // An account that exports the stream's update has given the stream away.
+        if announcements.is_empty() || (account != self.account && denied_update.is_none()) {
+            return denied_update;
         }
         announcements.into_iter().find(|sub| !self.may_publish(account, &sub.subject)).map(|sub| sub.subject.to_vec())
     }
