@@ -1,4 +1,4 @@
-"""Renders the options of docs/reference.md from the schema's tables and the fields that they set.
+"""Renders the options of docs/reference.md from the schema's tables and the declarations of their fields.
 
 The first paragraph of a field's docstring is its description. A constant of the schema's module that the docstring
 names in backquotes is replaced by its value, and the target of a link is a path from the repository's root.
@@ -13,15 +13,14 @@ from collections.abc import Iterator
 from functools import cache
 from itertools import pairwise
 from types import ModuleType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
 from reference_tables import render_table
 
 from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.options.node import FleetOptions, Options
-from services.shared.config.reload.diff import ReloadAccepted, diff_options
+from services.shared.config.options.fields import Logged, Reload, ReloadRule, Restart, read_declarations
+from services.shared.config.options.node import FleetOptions
 from services.shared.config.schema import edge, fleet
 from services.shared.wire.times import format_go_duration
 
@@ -37,6 +36,7 @@ _TYPES = {
 class Field(NamedTuple):
     annotation: str
     description: str
+    reload: ReloadRule
 
 
 class Option(NamedTuple):
@@ -46,12 +46,13 @@ class Option(NamedTuple):
     path: tuple[str, ...]
     field: Field
     default: object
+    reload: ReloadRule
 
 
 def render_options() -> dict[str, str]:
     """Return the Markdown of each part, by its name."""
     fleet_rows = [
-        (*_format_cells(each), _probe_reload(each), _format_description(each, fleet))
+        (*_format_cells(each), _format_reload(each.reload), _format_description(each, fleet))
         for each in _list_options(FleetOptions(), fleet)
     ]
     edge_rows = [(*_format_cells(each), _format_description(each, edge)) for each in _list_options(EdgeOptions(), edge)]
@@ -69,8 +70,10 @@ def _read_fields(block: type) -> dict[str, Field]:
     for statement, following in pairwise([*definition.body, None]):
         if isinstance(statement, ast.AnnAssign):
             text = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
-            annotation = ast.unparse(statement.annotation).removesuffix(" | None")
-            fields[statement.target.id] = Field(annotation, " ".join(text.partition("\n\n")[0].split()))
+            name = statement.target.id
+            annotation = ast.unparse(statement.annotation.slice.elts[0]).strip("'").removesuffix(" | None")
+            description = " ".join(text.partition("\n\n")[0].split())
+            fields[name] = Field(annotation, description, read_declarations(block)[name].reload)
     return fields
 
 
@@ -88,9 +91,10 @@ def _list_options(block: Struct, schema: ModuleType) -> Iterator[Option]:
         field = _read_fields(type(owner))[name]
         if (inner := _create_block(field)) is not None:
             for each in _list_options(inner, schema):
-                yield each._replace(keys=(key, *each.keys), path=path + each.path)
+                reload = each.reload if field.reload is Reload.BY_FIELD else field.reload
+                yield each._replace(keys=(key, *each.keys), path=path + each.path, reload=reload)
         elif field.description:
-            yield Option((key,), path, field, getattr(owner, name))
+            yield Option((key,), path, field, getattr(owner, name), field.reload)
         else:
             raise ValueError(f"give the field {type(owner).__name__}.{name} a docstring")
 
@@ -120,37 +124,9 @@ def _format_description(option: Option, schema: ModuleType) -> str:
     return re.sub(r"`([A-Z_]+_M(?:AX|IN))`", format_constant, option.field.description).replace("](docs/", "](")
 
 
-def _probe_reload(option: Option) -> str:
-    """Ask the server's own check whether a reload may change the option, or each field of a block."""
-    block = getattr(fleet, option.field.annotation, None)
-    if option.default is None and hasattr(block, "__struct_fields__"):
-        old = block()
-        changes = [
-            (old, replace(old, **{name: _change(getattr(old, name))}))
-            for name in old.__struct_fields__
-            if isinstance(getattr(old, name), int | str)
-        ]
-    else:
-        changes = [(option.default, _change(option.default))]
-    results = set()
-    for values in changes:
-        before, after = (Options(fleet=_set(FleetOptions(), option.path, value)) for value in values)
-        results.add(isinstance(diff_options(old=before, new=after), ReloadAccepted))
-    return "partly" if len(results) > 1 else "yes" if True in results else "no"
-
-
-def _change(value: object) -> object:
-    if value is None or isinstance(value, bool):
-        return not value
-    if isinstance(value, int):
-        return value + 1
-    if isinstance(value, str):
-        return f"{value}x"
-    return type(value)("x") if isinstance(value, tuple | frozenset) else {"x": "x"}
-
-
-def _set(block: Struct, path: tuple[str, ...], value: Any) -> Any:
-    name, *rest = path
-    if rest:
-        value = _set(_create_block(_read_fields(type(block))[name]), tuple(rest), value)
-    return replace(block, **{name: value})
+def _format_reload(rule: ReloadRule) -> str:
+    if isinstance(rule, Restart):
+        return "no"
+    if isinstance(rule, Logged) or rule is Reload.SILENT:
+        return "yes"
+    return "partly"

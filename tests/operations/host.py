@@ -48,9 +48,9 @@ def derived_build(folder, *, broken_on=None, unknown_option="", **release):
         with (folder / "services/jetstream_node/app.py").open("a") as app:
             app.write(f"import re\nif re.match({broken_on!r}, os.environ['NODE_NAME']): import a_missing_dependency\n")
     if unknown_option:
-        schema = folder / "services/shared/config/schema/top_level.py"
-        assert f'"{unknown_option}"' in schema.read_text()
-        schema.write_text(schema.read_text().replace(f'"{unknown_option}"', '"renamed"'))
+        declarations = folder / "services/shared/config/options/node.py"
+        assert f'"{unknown_option}"' in declarations.read_text()
+        declarations.write_text(declarations.read_text().replace(f'"{unknown_option}"', '"renamed"'))
     (folder / "bin").mkdir()
     (folder / "bin/python").symlink_to(sys.executable)
     script = f"import sys\nsys.path.insert(0, {str(folder)!r})\nfrom services.cli.main import main\nsys.exit(main())\n"

@@ -126,6 +126,9 @@ def test_no_unused_modules() -> None:
     modules = paths("services", suffix=".py")
     imported = {name for path in modules for name, _ in imports(path)}
     sources = "".join(text(path) for path in [*modules, "pyproject.toml"])
+    # The declaration of an option names its parser as "MODULE.FUNCTION".
+    parsers = re.findall(r'(?:Option\(\s*"[^"]+",\s*|find_parser\()"(\w+)\.\w+"', sources)
+    imported |= {f"services.shared.config.schema.{module}" for module in parsers}
     dead = {
         path: "is not imported anywhere in services"
         for path in modules

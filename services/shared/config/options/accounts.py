@@ -1,12 +1,11 @@
 """Account options: limits, users, subject mappings, imports, exports and JWT claims."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Struct
 
 from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from services.shared.config.options.fields import Derived, Group, Option
 
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import UserOptions
@@ -41,26 +40,30 @@ class SubjectMapping(Struct, frozen=True, kw_only=True):
 class AccountLimits(Struct, frozen=True, kw_only=True):
     """Account limits; -1 means unlimited. `per_user` applies to each user separately."""
 
-    max_connections: int = -1
-    max_subscriptions: int = -1
-    max_payload_bytes: int = -1
-    max_leafnodes: int = -1
-    rates: Rates = NO_RATES
-    per_user: UserUsage = NO_USER_USAGE
+    max_connections: Annotated[int, Option("max_connections max_conn", "accounts.parse_limit")] = -1
+    max_subscriptions: Annotated[int, Option("max_subscriptions max_subs", "accounts.parse_limit")] = -1
+    max_payload_bytes: Annotated[int, Option("max_payload max_pay", "accounts.parse_limit")] = -1
+    max_leafnodes: Annotated[int, Option("max_leafnodes max_leafs", "accounts.parse_limit")] = -1
+    rates: Annotated[Rates, Group()] = NO_RATES
+    per_user: Annotated[UserUsage, Option("per_user", "usage_limits.parse_user_usage")] = NO_USER_USAGE
 
 
 class AccountJetStream(Struct, frozen=True, kw_only=True):
     """An account's total and per-stream JetStream limits; -1 means unlimited."""
 
-    max_memory_bytes: int = -1
-    max_file_bytes: int = -1
-    max_streams: int = -1
-    max_consumers: int = -1
-    max_ack_pending: int = -1
-    memory_max_stream_bytes: int = -1
-    file_max_stream_bytes: int = -1
-    max_bytes_required: bool = False
-    tiers: tuple[JetStreamTier, ...] = ()
+    max_memory_bytes: Annotated[int, Option("max_memory max_mem mem memory", "jetstream.parse_whole_size")] = -1
+    max_file_bytes: Annotated[int, Option("max_store max_file max_disk store disk", "jetstream.parse_whole_size")] = -1
+    max_streams: Annotated[int, Option("max_streams streams", "integer")] = -1
+    max_consumers: Annotated[int, Option("max_consumers consumers", "integer")] = -1
+    max_ack_pending: Annotated[int, Option("max_ack_pending", "integer")] = -1
+    memory_max_stream_bytes: Annotated[
+        int, Option("mem_max_stream_bytes memory_max_stream_bytes", "jetstream.parse_whole_size")
+    ] = -1
+    file_max_stream_bytes: Annotated[
+        int, Option("disk_max_stream_bytes store_max_stream_bytes", "jetstream.parse_whole_size")
+    ] = -1
+    max_bytes_required: Annotated[bool, Option("max_bytes_required max_stream_bytes max_bytes", "boolean")] = False
+    tiers: Annotated["tuple[JetStreamTier, ...]", Derived()] = ()
 
 
 class JetStreamTier(Struct, frozen=True, kw_only=True):
@@ -102,11 +105,11 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     strict: bool = False
     owns_cluster_traffic: bool = False
     signing_keys: tuple[SigningKey, ...] = ()
-    revocations: Revocations = ()
+    revocations: "Revocations" = ()
     disallow_bearer: bool = False
-    permissions: Permissions | None = None
-    activations: tuple[tuple[Import, Activation], ...] = ()
-    inactive_imports: tuple[InactiveImport, ...] = ()
+    permissions: "Permissions | None" = None
+    activations: "tuple[tuple[Import, Activation], ...]" = ()
+    inactive_imports: "tuple[InactiveImport, ...]" = ()
     authorization: ExternalAuthorization | None = None
 
 
@@ -120,17 +123,19 @@ class AccountTrace(Struct, frozen=True, kw_only=True):
 class AccountOptions(Struct, frozen=True, kw_only=True):
     """An account from the `accounts` block or from a JWT. A JWT account has `claims` and is named by its public key."""
 
-    name: str
-    nkey: str = ""
-    users: tuple[UserOptions, ...] = ()
-    default_permissions: Permissions | None = None
+    name: Annotated[str, Derived()]
+    nkey: Annotated[str, Option("nkey", "accounts.parse_nkey")] = ""
+    users: Annotated["tuple[UserOptions, ...]", Option("users", "accounts.parse_account_users")] = ()
+    default_permissions: Annotated[
+        "Permissions | None", Option("default_permissions", "permissions.parse_permissions")
+    ] = None
     """Already applied to `users`. The rules of issuers need them too."""
-    limits: AccountLimits = AccountLimits()
-    jetstream: AccountJetStream | None = None
-    mappings: tuple[SubjectMapping, ...] = ()
-    stream_exports: tuple[StreamExport, ...] = ()
-    service_exports: tuple[ServiceExport, ...] = ()
-    stream_imports: tuple[StreamImport, ...] = ()
-    service_imports: tuple[ServiceImport, ...] = ()
-    trace: AccountTrace | None = None
-    claims: AccountClaims | None = None
+    limits: Annotated[AccountLimits, Option("limits", "accounts.parse_limits")] = AccountLimits()
+    jetstream: Annotated[AccountJetStream | None, Option("jetstream", "jetstream.parse_account_jetstream")] = None
+    mappings: Annotated[tuple[SubjectMapping, ...], Option("mappings maps", "mappings.parse_mappings")] = ()
+    stream_exports: Annotated["tuple[StreamExport, ...]", Derived()] = ()
+    service_exports: Annotated["tuple[ServiceExport, ...]", Derived()] = ()
+    stream_imports: Annotated["tuple[StreamImport, ...]", Derived()] = ()
+    service_imports: Annotated["tuple[ServiceImport, ...]", Derived()] = ()
+    trace: Annotated[AccountTrace | None, Option("msg_trace trace_dest", "accounts.parse_account_trace")] = None
+    claims: Annotated[AccountClaims | None, Derived()] = None

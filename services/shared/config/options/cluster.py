@@ -1,11 +1,10 @@
 """Options of routes and gateways, and the compression of connections between servers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Struct
 
+from services.shared.config.options.fields import Derived, Option
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
 
@@ -25,9 +24,9 @@ ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
 class RemoteGatewayOptions(Struct, frozen=True, kw_only=True):
     """A remote cluster and its seed URLs."""
 
-    name: str = ""
-    urls: tuple[str, ...] = ()
-    tls: TlsOptions | None = None
+    name: Annotated[str, Option("name", "string")] = ""
+    urls: Annotated[tuple[str, ...], Option("urls", "gateway.parse_urls")] = ()
+    tls: Annotated["TlsOptions | None", Option("tls", "links.tls_between_servers")] = None
 
     __repr__ = repr_without("urls")
 
@@ -39,23 +38,23 @@ class GatewayOptions(Struct, frozen=True, kw_only=True):
     controls whether a slow connection is closed (by default it is not).
     """
 
-    name: str = ""
-    host: str = "0.0.0.0"
-    port: int = 0
-    advertise: str = ""
-    user: str = ""
-    password: str = ""
-    auth_timeout_ns: int | None = None
-    connect_retries: int = 0
-    connect_backoff: bool = False
-    ping_interval_ns: int = 0
-    ping_max: int = 0
+    name: Annotated[str, Option("name", "gateway.parse_name")] = ""
+    host: Annotated[str, Option("host net", "string")] = "0.0.0.0"
+    port: Annotated[int, Option("port", "integer")] = 0
+    advertise: Annotated[str, Option("advertise", "string")] = ""
+    user: Annotated[str, Derived()] = ""
+    password: Annotated[str, Derived()] = ""
+    auth_timeout_ns: Annotated[int | None, Derived()] = None
+    connect_retries: Annotated[int, Option("connect_retries", "links.connect_retries")] = 0
+    connect_backoff: Annotated[bool, Option("connect_backoff", "boolean")] = False
+    ping_interval_ns: Annotated[int, Option("ping_interval", "duration")] = 0
+    ping_max: Annotated[int, Option("ping_max", "integer")] = 0
     """0 inherits from the top level, as it does for the interval."""
-    write_deadline_ns: int = 0
-    write_timeout: str = "default"
-    reject_unknown: bool = False
-    gateways: tuple[RemoteGatewayOptions, ...] = ()
-    tls: TlsOptions | None = None
+    write_deadline_ns: Annotated[int, Option("write_deadline", "duration")] = 0
+    write_timeout: Annotated[str, Option("write_timeout", "write_timeout")] = "default"
+    reject_unknown: Annotated[bool, Option("reject_unknown reject_unknown_cluster", "boolean")] = False
+    gateways: Annotated[tuple[RemoteGatewayOptions, ...], Option("gateways", "gateway.parse_gateways")] = ()
+    tls: Annotated["TlsOptions | None", Option("tls", "links.tls_between_servers")] = None
 
     __repr__ = repr_without("password")
 
@@ -76,33 +75,35 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
     not).
     """
 
-    name: str = ""
-    host: str = "0.0.0.0"
-    port: int = 0
-    advertise: str = ""
-    no_advertise: bool = False
-    user: str = ""
-    password: str = ""
-    alternate_password: str = ""
+    name: Annotated[str, Option("name", "cluster.parse_name")] = ""
+    host: Annotated[str, Option("host net", "string")] = "0.0.0.0"
+    port: Annotated[int, Option("port", "integer")] = 0
+    advertise: Annotated[str, Option("cluster_advertise advertise", "string")] = ""
+    no_advertise: Annotated[bool, Option("no_advertise", "boolean")] = False
+    user: Annotated[str, Derived()] = ""
+    password: Annotated[str, Derived()] = ""
+    alternate_password: Annotated[str, Derived()] = ""
     """Is accepted too, so that the password can be replaced on one node at a time."""
-    auth_timeout_ns: int | None = None
-    routes: tuple[str, ...] = ()
-    connect_retries: int = 0
-    connect_backoff: bool = False
-    ping_interval_ns: int = 0
-    ping_max: int = 0
-    write_deadline_ns: int = 0
-    write_timeout: str = "default"
-    pool_size: int = 3
-    accounts: tuple[str, ...] = ()
-    compression: CompressionOptions = CompressionOptions(mode="accept")
-    tls: TlsOptions | None = None
-    permissions: Permissions | None = None
+    auth_timeout_ns: Annotated[int | None, Derived()] = None
+    routes: Annotated[tuple[str, ...], Option("routes", "cluster.parse_routes")] = ()
+    connect_retries: Annotated[int, Option("connect_retries", "links.connect_retries")] = 0
+    connect_backoff: Annotated[bool, Option("connect_backoff", "boolean")] = False
+    ping_interval_ns: Annotated[int, Option("ping_interval", "cluster.parse_ping_interval")] = 0
+    ping_max: Annotated[int, Option("ping_max", "integer")] = 0
+    write_deadline_ns: Annotated[int, Option("write_deadline", "duration")] = 0
+    write_timeout: Annotated[str, Option("write_timeout", "write_timeout")] = "default"
+    pool_size: Annotated[int, Option("pool_size", "cluster.parse_pool_size")] = 3
+    accounts: Annotated[tuple[str, ...], Option("accounts", "cluster.parse_accounts")] = ()
+    compression: Annotated[CompressionOptions, Option("compression", "cluster.parse_route_compression")] = (
+        CompressionOptions(mode="accept")
+    )
+    tls: Annotated["TlsOptions | None", Option("tls", "links.tls_between_servers")] = None
+    permissions: Annotated["Permissions | None", Option("permissions", "cluster.parse_route_permissions")] = None
     """`publish` restricts imports from other servers; `subscribe` restricts exports to them."""
 
     __repr__ = repr_without("password", "alternate_password", "routes")
 
-    def choose_login(self, url: RouteUrl) -> tuple[str, str]:
+    def choose_login(self, url: "RouteUrl") -> tuple[str, str]:
         """Return the user and password for a configured route: those of its URL, or else this server's own."""
         from services.shared.identity.passwords import is_bcrypt
 

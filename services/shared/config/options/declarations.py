@@ -1,10 +1,11 @@
 """Declared streams, and the hub's template for its edge sites."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
+from typing import Annotated
 
 from msgspec import Struct
+
+from services.shared.config.options.fields import Group, Option
 
 
 class DeclaredField(Struct, frozen=True):
@@ -30,11 +31,11 @@ class StreamDeclaration(Struct, frozen=True, kw_only=True):
 class SiteGrant(Struct, frozen=True, kw_only=True):
     """What a site may do at the hub."""
 
-    publish: tuple[str, ...] = ()
+    publish: Annotated[tuple[str, ...], Option("publish", "edge.parse_subjects")] = ()
     """The subjects on which a site may send to the hub."""
-    subscribe: tuple[str, ...] = ()
+    subscribe: Annotated[tuple[str, ...], Option("subscribe", "edge.parse_subjects")] = ()
     """The subjects on which it may receive from the hub."""
-    mirror: tuple[str, ...] = ()
+    mirror: Annotated[tuple[str, ...], Option("mirror", "edge.parse_stream_names")] = ()
     """The hub's streams that a site may mirror, besides those of the template. They must have limits retention. A
     bucket's stream is `KV_NAME`."""
 
@@ -51,21 +52,21 @@ class SiteStream(Struct, frozen=True):
 class EdgeOptions(Struct, frozen=True, kw_only=True):
     """`fleet { edge }`. Its texts may contain a placeholder for the site's name."""
 
-    account: str = "$G"
+    account: Annotated[str, Option("account", "string")] = "$G"
     """The account of all sites, which needs JetStream. In operator mode, give its public key or the name in a
     preloaded JWT."""
-    ca_file: str = ""
+    ca_file: Annotated[str, Option("ca_file", "string")] = ""
     """The CA of the leafnode port's certificate, which a token carries to the site. With none or `""`, the site uses
     its system's roots."""
-    grant: SiteGrant = SiteGrant()
-    groups: Mapping[str, SiteGrant] = {}
+    grant: Annotated[SiteGrant, Group()] = SiteGrant()
+    groups: Annotated[Mapping[str, SiteGrant], Option("groups", "edge.parse_groups")] = {}
     """Further `publish`, `subscribe` and `mirror` for the sites of a group, as in `groups { NAME { ... } }`."""
-    sites: Mapping[str, SiteGrant] = {}
+    sites: Annotated[Mapping[str, SiteGrant], Option("sites", "edge.parse_sites")] = {}
     """The same for single sites."""
-    streams: tuple[SiteStream, ...] = ()
+    streams: Annotated[tuple[SiteStream, ...], Option("streams", "edge.parse_streams")] = ()
     """The template: [declarations](docs/reference.md#declared-streams) for every site, without `account`. A `mirror`
     names a stream of the hub."""
-    buckets: tuple[SiteStream, ...] = ()
+    buckets: Annotated[tuple[SiteStream, ...], Option("buckets", "edge.parse_buckets")] = ()
     """The same for buckets. The whole template may have `TEMPLATE_BYTES_MAX` as JSON."""
 
     @property

@@ -1,12 +1,11 @@
 """Options for the identity providers whose tokens log in: `fleet { issuers }`."""
 
-from __future__ import annotations
-
 import re
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from msgspec import Struct
 
+from services.shared.config.options.fields import Group, Option
 from services.shared.config.units import SECOND
 from services.shared.identity.permissions import Permissions
 
@@ -39,20 +38,20 @@ class ClaimCondition(Struct, frozen=True):
 class IssuerRule(Struct, frozen=True, kw_only=True):
     """What a token gets if it meets all `conditions`. The subjects in `permissions` may have placeholders."""
 
-    conditions: tuple[ClaimCondition, ...] = ()
-    account: str = ""
-    permissions: Permissions | None = None
-    connection_types: tuple[str, ...] = ()
+    conditions: Annotated[tuple[ClaimCondition, ...], Option("claims", "issuers.parse_claims")] = ()
+    account: Annotated[str, Option("account", "issuers.parse_text")] = ""
+    permissions: Annotated[Permissions | None, Option("permissions", "issuers.parse_rule_permissions")] = None
+    connection_types: Annotated[tuple[str, ...], Option("allowed_connection_types", "issuers.parse_texts")] = ()
 
 
 class KeySource(Struct, frozen=True, kw_only=True):
     """Where an issuer's keys come from. Without `file` and `url`, its discovery document names their address."""
 
-    file: str = ""
-    url: str = ""
-    ca_file: str = ""
-    bearer_token_file: str = ""
-    refresh_ns: int = 300 * SECOND
+    file: Annotated[str, Option("keys_file", "issuers.parse_text")] = ""
+    url: Annotated[str, Option("keys_url", "issuers.parse_https_url")] = ""
+    ca_file: Annotated[str, Option("ca_file", "issuers.parse_text")] = ""
+    bearer_token_file: Annotated[str, Option("bearer_token_file", "issuers.parse_text")] = ""
+    refresh_ns: Annotated[int, Option("keys_refresh", "issuers.parse_refresh")] = 300 * SECOND
 
 
 class IssuerOptions(Struct, frozen=True, kw_only=True):
@@ -61,9 +60,9 @@ class IssuerOptions(Struct, frozen=True, kw_only=True):
     If `keys` has a file or an address, `url` is only a name.
     """
 
-    url: str = ""
-    audiences: tuple[str, ...] = ()
-    user_claim: ClaimPath = ("sub",)
-    token_type: str = ""
-    keys: KeySource = KeySource()
-    rules: tuple[IssuerRule, ...] = ()
+    url: Annotated[str, Option("issuer", "issuers.parse_issuer_name")] = ""
+    audiences: Annotated[tuple[str, ...], Option("audience", "issuers.parse_texts")] = ()
+    user_claim: Annotated[ClaimPath, Option("user_claim", "issuers.parse_user_claim")] = ("sub",)
+    token_type: Annotated[str, Option("token_type", "issuers.parse_text")] = ""
+    keys: Annotated[KeySource, Group()] = KeySource()
+    rules: Annotated[tuple[IssuerRule, ...], Option("rules", "issuers.parse_rules")] = ()

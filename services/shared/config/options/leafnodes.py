@@ -1,12 +1,11 @@
 """Options for inbound leafnode connections and remotes."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Struct
 
 from services.shared.config.options.cluster import DIAL_TIMEOUT_NS, CompressionOptions
+from services.shared.config.options.fields import Derived, Logged, Option, Reload, Restart
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
 
@@ -20,11 +19,11 @@ class LeafUserOptions(Struct, frozen=True, kw_only=True):
     With `proxy_required`, the user must connect through a trusted proxy.
     """
 
-    user: str = ""
-    password: str = ""
-    nkey: str = ""
-    account: str = ""
-    proxy_required: bool = False
+    user: Annotated[str, Option("user username", "string")] = ""
+    password: Annotated[str, Option("password pass", "string")] = ""
+    nkey: Annotated[str, Derived()] = ""
+    account: Annotated[str, Option("account", "string")] = ""
+    proxy_required: Annotated[bool, Option("proxy_required", "boolean")] = False
 
     __repr__ = repr_without("password")
 
@@ -32,10 +31,10 @@ class LeafUserOptions(Struct, frozen=True, kw_only=True):
 class RemoteProxyOptions(Struct, frozen=True, kw_only=True):
     """An HTTP proxy for tunneling to the hub. Disabled if `url` is empty."""
 
-    url: str = ""
-    username: str = ""
-    password: str = ""
-    timeout_ns: int = 10 * SECOND
+    url: Annotated[str, Option("url", "string")] = ""
+    username: Annotated[str, Option("username", "string")] = ""
+    password: Annotated[str, Option("password", "string")] = ""
+    timeout_ns: Annotated[int, Option("timeout", "leafnodes.parse_proxy_timeout")] = 10 * SECOND
 
     __repr__ = repr_without("url", "password")
 
@@ -47,27 +46,33 @@ class RemoteOptions(Struct, frozen=True, kw_only=True):
     and `deny_exports` blocks subjects to it.
     """
 
-    urls: tuple[str, ...] = ()
-    account: str = ""
-    credentials: str = ""
-    nkey_seed: str = ""
-    hub: bool = False
-    deny_imports: tuple[str, ...] = ()
-    deny_exports: tuple[str, ...] = ()
-    no_randomize: bool = False
-    first_info_timeout_ns: int = SECOND
-    dial_timeout_ns: int = DIAL_TIMEOUT_NS
-    disabled: bool = False
-    migrate_leaders_after_ns: int | None = None
+    urls: Annotated[tuple[str, ...], Option("url urls", "leafnodes.parse_urls")] = ()
+    account: Annotated[str, Option("account local", "string")] = ""
+    credentials: Annotated[str, Option("credentials creds", "leafnodes.parse_path")] = ""
+    nkey_seed: Annotated[str, Option("nkey seed", "leafnodes.parse_seed")] = ""
+    hub: Annotated[bool, Option("hub", "boolean")] = False
+    deny_imports: Annotated[tuple[str, ...], Option("deny_imports deny_import", "permissions.parse_subjects")] = ()
+    deny_exports: Annotated[tuple[str, ...], Option("deny_exports deny_export", "permissions.parse_subjects")] = ()
+    no_randomize: Annotated[bool, Option("no_randomize dont_randomize", "boolean")] = False
+    first_info_timeout_ns: Annotated[int, Option("first_info_timeout", "duration")] = SECOND
+    dial_timeout_ns: Annotated[int, Option("dial_timeout", "duration")] = DIAL_TIMEOUT_NS
+    disabled: Annotated[bool, Option("disabled", "boolean")] = False
+    migrate_leaders_after_ns: Annotated[
+        int | None, Option("jetstream_cluster_migrate js_cluster_migrate", "leafnodes.parse_migrate_delay")
+    ] = None
     """`jetstream_cluster_migrate`: stream leaders leave this node once the remote has been down for this long."""
-    isolate: bool = False
-    request_isolation: bool = False
-    ignore_discovered_servers: bool = False
-    compression: CompressionOptions = CompressionOptions(mode="s2_auto")
-    tls: TlsOptions | None = None
-    ws_compression: bool = False
-    ws_no_masking: bool = False
-    proxy: RemoteProxyOptions = RemoteProxyOptions()
+    isolate: Annotated[bool, Option("isolate_leafnode_interest isolate", "boolean")] = False
+    request_isolation: Annotated[bool, Option("request_isolation", "boolean")] = False
+    ignore_discovered_servers: Annotated[bool, Option("ignore_discovered_servers", "boolean")] = False
+    compression: Annotated[CompressionOptions, Option("compression", "leafnodes.parse_leaf_compression")] = (
+        CompressionOptions(mode="s2_auto")
+    )
+    tls: Annotated["TlsOptions | None", Option("tls", "tls.parse_tls")] = None
+    ws_compression: Annotated[
+        bool, Option("ws_compression ws_compress websocket_compress websocket_compression", "boolean")
+    ] = False
+    ws_no_masking: Annotated[bool, Option("ws_no_masking websocket_no_masking", "boolean")] = False
+    proxy: Annotated[RemoteProxyOptions, Option("proxy", "leafnodes.parse_proxy")] = RemoteProxyOptions()
 
     __repr__ = repr_without("urls", "nkey_seed")
 
@@ -84,22 +89,30 @@ class LeafnodesOptions(Struct, frozen=True, kw_only=True):
     `write_deadline_ns` of 0 inherits from the top level. `write_timeout` controls whether a slow connection is closed.
     """
 
-    host: str = "0.0.0.0"
-    port: int = 0
-    advertise: str = ""
-    no_advertise: bool = False
-    users: tuple[LeafUserOptions, ...] = ()
-    account: str = ""
-    auth_timeout_ns: int | None = None
-    min_version: str = ""
-    isolate: bool = False
-    reconnect_ns: int = SECOND
-    dial_timeout_ns: int = DIAL_TIMEOUT_NS
-    ping_interval_ns: int = 0
-    ping_max: int = 0
+    host: Annotated[str, Option("host net", "string", Reload.OWN_RULE)] = "0.0.0.0"
+    port: Annotated[int, Option("port", "integer", Restart("Port"))] = 0
+    advertise: Annotated[str, Option("advertise leafnode_advertise", "string", Restart("Advertise"))] = ""
+    no_advertise: Annotated[bool, Option("no_advertise", "boolean", Restart("NoAdvertise"))] = False
+    users: Annotated[tuple[LeafUserOptions, ...], Derived(Reload.OWN_RULE)] = ()
+    account: Annotated[str, Derived(Reload.OWN_RULE)] = ""
+    auth_timeout_ns: Annotated[int | None, Derived(Reload.OWN_RULE)] = None
+    min_version: Annotated[
+        str, Option("min_version minimum_version", "leafnodes.parse_min_version", Restart("MinVersion"))
+    ] = ""
+    isolate: Annotated[
+        bool, Option("isolate_leafnode_interest isolate", "boolean", Restart("IsolateLeafnodeInterest"))
+    ] = False
+    reconnect_ns: Annotated[
+        int, Option("reconnect reconnect_delay reconnect_interval", "duration", Logged("ReconnectInterval"))
+    ] = SECOND
+    dial_timeout_ns: Annotated[int, Option("dial_timeout", "duration", Logged("DialTimeout"))] = DIAL_TIMEOUT_NS
+    ping_interval_ns: Annotated[int, Option("ping_interval", "duration", Logged("PingInterval"))] = 0
+    write_deadline_ns: Annotated[int, Option("write_deadline", "duration", Logged("WriteDeadline"))] = 0
+    ping_max: Annotated[int, Option("ping_max", "integer", Logged("MaxPingsOut"))] = 0
     """0 inherits from the top level, as it does for the interval."""
-    write_deadline_ns: int = 0
-    write_timeout: str = "default"
-    compression: CompressionOptions = CompressionOptions(mode="s2_auto")
-    tls: TlsOptions | None = None
-    remotes: tuple[RemoteOptions, ...] = ()
+    write_timeout: Annotated[str, Option("write_timeout", "write_timeout", Logged("WriteTimeout"))] = "default"
+    compression: Annotated[
+        CompressionOptions, Option("compression", "leafnodes.parse_leaf_compression", Reload.OWN_RULE)
+    ] = CompressionOptions(mode="s2_auto")
+    tls: Annotated["TlsOptions | None", Option("tls", "tls.parse_tls", Reload.OWN_RULE)] = None
+    remotes: Annotated[tuple[RemoteOptions, ...], Option("remotes", "leafnodes.parse_remotes", Reload.OWN_RULE)] = ()

@@ -1,14 +1,13 @@
 """Top-level node options, logging options, feature flags and the `fleet` block."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 
 from msgspec import Struct
 
 from services.shared.config.options.authorization import AuthorizationOptions
+from services.shared.config.options.fields import Derived, Group, Logged, Option, Reload, Restart
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
@@ -34,25 +33,27 @@ class FeatureFlags(Struct, frozen=True, kw_only=True):
     `js_ack_fc_v2` covers ack and flow control subjects, and `js_api_reply_v2` the inboxes of mirrors and sources.
     """
 
-    js_ack_fc_v2: bool = False
-    js_api_reply_v2: bool = False
+    js_ack_fc_v2: Annotated[bool, Derived(Restart())] = False
+    js_api_reply_v2: Annotated[bool, Derived(Logged())] = False
 
 
 class LogOptions(Struct, frozen=True, kw_only=True):
     """Log destinations and levels."""
 
-    debug: bool = False
-    trace: bool = False
-    trace_verbose: bool = False
-    trace_headers: bool = False
-    logtime: bool = True
-    logtime_utc: bool = False
-    log_file: str = ""
-    log_size_limit_bytes: int = 0
-    log_max_num: int = 0
-    syslog: bool = False
-    remote_syslog: str = ""
-    max_traced_msg_len: int = 0
+    debug: Annotated[bool, Option("debug", "boolean", Logged())] = False
+    trace: Annotated[bool, Option("trace", "boolean", Logged())] = False
+    trace_verbose: Annotated[bool, Derived(Logged())] = False
+    trace_headers: Annotated[bool, Derived(Logged())] = False
+    logtime: Annotated[bool, Option("logtime", "boolean", Logged())] = True
+    logtime_utc: Annotated[bool, Option("logtime_utc", "boolean", Logged())] = False
+    log_file: Annotated[str, Option("log_file logfile", "string", Logged())] = ""
+    log_size_limit_bytes: Annotated[
+        int, Option("log_size_limit logfile_size_limit", "integer", Restart("LogSizeLimit"))
+    ] = 0
+    log_max_num: Annotated[int, Option("log_max_num logfile_max_num", "integer", Restart("LogMaxFiles"))] = 0
+    syslog: Annotated[bool, Option("syslog", "boolean", Logged())] = False
+    remote_syslog: Annotated[str, Option("remote_syslog", "string", Logged())] = ""
+    max_traced_msg_len: Annotated[int, Option("max_traced_msg_len", "integer", Logged())] = 0
 
 
 class LinkAddress(Struct, frozen=True, kw_only=True):
@@ -69,12 +70,12 @@ class LinkAddress(Struct, frozen=True, kw_only=True):
 class RoleLinkOptions(Struct, frozen=True, kw_only=True):
     """How separately started roles reach the router. It listens on `listen` if that is set, otherwise on `address`."""
 
-    address: LinkAddress | None = None
+    address: Annotated[LinkAddress | None, Option("address", "fleet.parse_link_address")] = None
     """Where separately started roles reach the router: `"HOST:PORT"` or `"unix:PATH"`. Without it, they use an
     abstract Unix socket."""
-    listen: LinkAddress | None = None
+    listen: Annotated[LinkAddress | None, Option("listen", "fleet.parse_link_address")] = None
     """Where the router listens for them, if not at `address`."""
-    token: str = ""
+    token: Annotated[str, Option("token", "fleet.parse_link_token")] = ""
     """A secret of at least `TOKEN_CHARS_MIN` characters, required over TCP or between different users."""
 
     __repr__ = repr_without("token")
@@ -83,31 +84,31 @@ class RoleLinkOptions(Struct, frozen=True, kw_only=True):
 class DomainOptions(Struct, frozen=True, kw_only=True):
     """The JetStream domain settings that also apply while JetStream is disabled."""
 
-    name: str = ""
-    extension_hint: str = ""
+    name: Annotated[str, Derived(Restart("JetStreamDomain"))] = ""
+    extension_hint: Annotated[str, Derived(Restart("JetStreamExtHint"))] = ""
     """`will_extend`, `no_extend` or empty."""
 
 
 class ConsoleOptions(Struct, frozen=True, kw_only=True):
     """`fleet { console { ... } }`."""
 
-    login: bool | None = None
+    login: Annotated[bool | None, Option("login", "boolean", Restart())] = None
     """Offers the [console's login](docs/howto/console.md#log-in) over HTTPS and from loopback. If it is not set,
     only `up` offers the login."""
-    server: str = ""
+    server: Annotated[str, Option("server", "fleet.parse_console_server", Restart(style="quoted"))] = ""
     """A URL with the name in the client port's certificate, so that a [separate
     monitor](docs/howto/expose-the-console.md#containers-and-separate-roles) can verify it."""
-    ca_file: str = ""
+    ca_file: Annotated[str, Option("ca_file", "string", Restart(style="quoted"))] = ""
     """The CA with which a separate monitor verifies the client port's certificate."""
-    trusted_proxies: tuple[str, ...] = ()
+    trusted_proxies: Annotated[tuple[str, ...], Option("trusted_proxies", "fleet.parse_networks", Restart())] = ()
     """The addresses or networks of the [reverse proxies](docs/howto/expose-the-console.md#behind-nginx) whose
     `X-Forwarded-For` and `X-Forwarded-Proto` headers count."""
-    require_login: bool = False
+    require_login: Annotated[bool, Option("require_login", "boolean", Restart())] = False
     """[Names and statistics need a login](docs/howto/expose-the-console.md#require-a-login) too. It turns `login`
     on."""
-    scrapers: tuple[str, ...] = ()
+    scrapers: Annotated[tuple[str, ...], Option("scrapers", "fleet.parse_networks", Restart())] = ()
     """The addresses or networks that may read the monitoring endpoints in spite of `require_login`."""
-    scrape_token: str = ""
+    scrape_token: Annotated[str, Option("scrape_token", "fleet.parse_token", Restart(style="digest"))] = ""
     """A bearer token with which Prometheus may read them, from any address."""
 
     __repr__ = repr_without("scrape_token")
@@ -119,14 +120,16 @@ BackupGrant: TypeAlias = Literal["none", "read", "restore"]
 class OtlpOptions(Struct, frozen=True, kw_only=True):
     """The `otlp` block: where the monitor sends spans, and for which percentage of the sampled messages."""
 
-    endpoint: str = ""
+    endpoint: Annotated[str, Option("endpoint", "fleet.parse_otlp_endpoint", Restart(style="quoted"))] = ""
     """The URL of the collector to which the monitor [exports
     spans](docs/howto/observe.md#export-spans-to-opentelemetry)."""
-    sampling: int = 100
+    sampling: Annotated[int, Option("sampling", "fleet.parse_percentage", Restart())] = 100
     """The percentage of the sampled messages whose spans it exports."""
-    headers: Mapping[str, str] = MappingProxyType({})
+    headers: Annotated[Mapping[str, str], Option("headers", "fleet.parse_http_headers", Restart(style="digest"))] = (
+        MappingProxyType({})
+    )
     """HTTP headers for the collector."""
-    ca_file: str = ""
+    ca_file: Annotated[str, Option("ca_file", "string", Restart(style="quoted"))] = ""
     """The CA of the collector's certificate."""
 
     __repr__ = repr_without("headers")
@@ -135,172 +138,225 @@ class OtlpOptions(Struct, frozen=True, kw_only=True):
 class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
-    routers: int = 1
+    routers: Annotated[int, Option("routers", "fleet.parse_routers", Restart())] = 1
     """Router processes that share the client port, up to `ROUTERS_MAX`. The server's `max_connections` applies to
     each, and account limits to all together. A node with several cannot have a `gateway` block."""
-    pending_bytes_max: int = 0
+    pending_bytes_max: Annotated[int, Option("pending_bytes_max", "fleet.parse_size_or_automatic", Restart())] = 0
     """Limit on all outbound buffers; 0 means a quarter of the memory. A router that reaches its share closes the
     connections whose backlog is at least the average, as slow consumers."""
-    index_cache_bytes: int = 0
+    index_cache_bytes: Annotated[int, Option("index_cache_bytes", "fleet.parse_size_or_automatic", Restart())] = 0
     """Limit on the [loaded indexes](docs/howto/containers.md#memory) of all file streams; 0 means a thirty-second of
     the memory, up to 64 MiB."""
-    engine_threads: int = 0
+    engine_threads: Annotated[int, Option("engine_threads", "fleet.parse_threads_or_automatic", Restart())] = 0
     """Threads per router, up to `ENGINE_THREADS_MAX`. One forwards and the rest do socket I/O. 0 means two, or one
     with fewer than two CPUs per router."""
-    stream_workers: int = 0
+    stream_workers: Annotated[int, Option("stream_workers", "fleet.parse_threads_or_automatic", Restart())] = 0
     """Threads that store and deliver the messages of different streams, up to `ENGINE_THREADS_MAX`. 0 means half of
     the usable cores or of the cgroup's quota, whichever is less, from 1 to 8."""
-    long_step_ns: int = SECOND // 4
+    long_step_ns: Annotated[int, Option("long_step", "fleet.parse_positive_duration", Restart())] = SECOND // 4
     """A step of a shared thread that uses this much CPU time is [logged and
     counted](docs/howto/observe.md#long-steps)."""
-    data_dir: str = ""
+    data_dir: Annotated[str, Option("data_dir", "string", Restart())] = ""
     """Holds the readiness files in `run/`, which otherwise go under `TMPDIR`. With `up`, it defaults to `./data`.
     It is the default `store_dir`, unless only `TMPDIR` has a store: that one is used, with a warning, until you move it."""
-    role_link: RoleLinkOptions = RoleLinkOptions()
-    client_token: str = ""
+    role_link: Annotated[RoleLinkOptions, Option("role_link", "fleet.parse_role_link", Restart(style="hidden"))] = (
+        RoleLinkOptions()
+    )
+    client_token: Annotated[str, Option("client_token", "fleet.parse_token", Reload.SILENT)] = ""
     """Like `authorization { token }`, but allows a [system user with an nkey](docs/howto/secure.md#without-compose).
     It cannot be combined with `authorization`, `no_auth_user` or an operator, and overrides `--auth` with a warning."""
-    issuers: tuple[IssuerOptions, ...] = ()
+    issuers: Annotated[
+        "tuple[IssuerOptions, ...]", Option("issuers", "issuers.parse_issuers", Logged(style="hidden"))
+    ] = ()
     """The [identity providers](docs/howto/identity-provider.md#issuers) whose tokens log in, and the rules for them."""
-    auto_finalize: bool = False
+    auto_finalize: Annotated[bool, Option("auto_finalize", "boolean", Restart())] = False
     """Switches to the newest [stored format](docs/formats.md) once all nodes can read it, which rules out a
     rollback. It needs no system user."""
-    reload_certificates: bool = False
+    reload_certificates: Annotated[bool, Option("reload_certificates", "boolean", Reload.SILENT)] = False
     """Applies the files of the `tls` blocks [when they change](docs/howto/certificates.md#renew-without-a-restart)."""
-    monitor_hub: bool = False
+    monitor_hub: Annotated[bool, Option("monitor_hub", "boolean", Reload.SILENT)] = False
     """Lets a leafnode's monitoring port show the servers behind its hub, if they share the system account."""
-    expected_leafnodes: frozenset[str] = frozenset()
+    expected_leafnodes: Annotated[
+        frozenset[str], Option("expected_leafnodes", "fleet.parse_server_names", Reload.SILENT)
+    ] = frozenset()
     """The server names of the edge sites whose absence is a problem, even if they have never connected."""
-    metrics_objects_max: int = METRICS_OBJECTS_MAX
+    metrics_objects_max: Annotated[int, Option("metrics_objects_max", "fleet.parse_positive_count", Reload.SILENT)] = (
+        METRICS_OBJECTS_MAX
+    )
     """How many objects of each kind [have series](docs/metrics.md#the-limit-on-series), besides those in trouble."""
-    otlp: OtlpOptions | None = None
-    console: ConsoleOptions = ConsoleOptions()
-    trust_local_programs: bool = False
+    otlp: Annotated[OtlpOptions | None, Option("otlp", "fleet.parse_otlp", Reload.BY_FIELD)] = None
+    console: Annotated[ConsoleOptions, Option("console", "fleet.parse_console", Reload.BY_FIELD)] = ConsoleOptions()
+    trust_local_programs: Annotated[bool, Option("trust_local_programs", "boolean", Restart())] = False
     """Lets the monitor [infer that a script of the server's user is
     local](docs/howto/expose-the-console.md#who-can-log-in). A forwarder of that user can pass for such a script."""
-    log_format: str = "text"
+    log_format: Annotated[str, Option("log_format", "fleet.parse_log_format", Restart())] = "text"
     """`json` writes each [log line](docs/howto/observe.md#logs) as an object."""
-    account_server: AccountServerOptions | None = None
+    account_server: Annotated[
+        "AccountServerOptions | None", Option("account_server", "fleet.parse_account_server", Reload.OWN_RULE)
+    ] = None
     """An [HTTP listener](docs/howto/run-with-operators.md#serve-accounts-over-http) for account JWTs, with the API
     of nats-account-server."""
-    restrict_reads: frozenset[str] = frozenset()
+    restrict_reads: Annotated[frozenset[str], Option("restrict_reads", "fleet.parse_names", Reload.SILENT)] = (
+        frozenset()
+    )
     """The accounts whose [stream reads obey subscribe permissions](docs/howto/restrict-stream-reads.md): names, or
     public keys in operator mode."""
-    stamp_publishers: frozenset[str] = frozenset()
+    stamp_publishers: Annotated[frozenset[str], Option("stamp_publishers", "fleet.parse_names", Reload.SILENT)] = (
+        frozenset()
+    )
     """The accounts whose messages [name their verified
     publisher](docs/howto/identity-provider.md#know-who-published-a-message): names, or public keys in operator mode."""
-    backup_grant: BackupGrant = "none"
+    backup_grant: Annotated[BackupGrant, Option("backup_grant", "fleet.parse_backup_grant", Reload.SILENT)] = "none"
     """`read` lets the system account [back up all
     accounts](docs/howto/back-up-and-restore.md#back-up-all-accounts-to-s3-encrypted), and `restore` also lets it
     restore them."""
-    backup_interval_ns: int = 0
+    backup_interval_ns: Annotated[int, Option("backup_interval", "fleet.parse_positive_duration", Reload.SILENT)] = 0
     """How often [backups are expected](docs/howto/back-up-and-restore.md#watch-the-backups)."""
-    stream_sync_intervals: bool = True
+    stream_sync_intervals: Annotated[bool, Option("stream_sync_intervals", "boolean", Restart())] = True
     """Lets streams [acknowledge before the fsync](docs/howto/choose-guarantees.md), with `persist_mode: async` or
     their metadata."""
-    local_reads: bool = False
+    local_reads: Annotated[bool, Option("local_reads", "boolean", Restart())] = False
     """Replicas [answer gets from their own copy](docs/howto/choose-guarantees.md#read-from-the-local-replica),
     unless a stream chooses otherwise."""
-    streams: tuple[StreamDeclaration, ...] = ()
+    streams: Annotated[
+        "tuple[StreamDeclaration, ...]", Option("streams", "declarations.parse_streams", Reload.SILENT)
+    ] = ()
     """[Streams](docs/reference.md#declared-streams) that the server creates and updates."""
-    buckets: tuple[StreamDeclaration, ...] = ()
+    buckets: Annotated[
+        "tuple[StreamDeclaration, ...]", Option("buckets", "declarations.parse_buckets", Reload.SILENT)
+    ] = ()
     """Key-value buckets that the server creates and updates."""
-    edge: EdgeOptions | None = None
+    edge: Annotated["EdgeOptions | None", Option("edge", "fleet.parse_edge_or_false", Reload.SILENT)] = None
     """The streams and rights of [enrolled edge sites](docs/reference.md#edge-sites). `false` withdraws the block of
     an earlier file."""
-    template_file: str = ""
+    template_file: Annotated[str, Option("template_file", "string", Reload.SILENT)] = ""
     """The included file in which an enrolled site keeps its hub's template. `edge join` sets it. With `""`, the site
     takes no later template."""
 
     __repr__ = repr_without("client_token")
 
     @property
-    def declarations(self) -> tuple[StreamDeclaration, ...]:
+    def declarations(self) -> "tuple[StreamDeclaration, ...]":
         return self.streams + self.buckets
 
 
 class Options(Struct, frozen=True, kw_only=True):
     """The complete configuration of a node."""
 
-    host: str = "0.0.0.0"
-    port: int = 4222
-    client_advertise: str = ""
-    server_name: str = ""
-    server_tags: tuple[str, ...] = ()
-    feature_flags: FeatureFlags = FeatureFlags()
-    ignored_options: tuple[str, ...] = ()
+    host: Annotated[str, Option("host net", "string", Restart("Host"))] = "0.0.0.0"
+    port: Annotated[int, Option("port", "integer", Restart("Port"))] = 4222
+    client_advertise: Annotated[str, Option("client_advertise", "string", Reload.OWN_RULE)] = ""
+    server_name: Annotated[str, Option("server_name", "top_level.parse_server_name", Restart("ServerName"))] = ""
+    server_tags: Annotated[
+        tuple[str, ...], Option("server_tags", "top_level.parse_server_tags", Logged("tags", style="hidden"))
+    ] = ()
+    feature_flags: Annotated[
+        FeatureFlags, Option("feature_flags", "unsupported.parse_feature_flags", Reload.BY_FIELD)
+    ] = FeatureFlags()
+    ignored_options: Annotated[tuple[str, ...], Derived(Reload.SILENT)] = ()
     """The warnings for tuning options that have no effect."""
-    file_warnings: tuple[str, ...] = ()
+    file_warnings: Annotated[tuple[str, ...], Derived(Reload.SILENT)] = ()
     """The warnings for settings that the file replaces, or that may not mean what they seem to."""
-    server_metadata: Mapping[str, str] = MappingProxyType({})
+    server_metadata: Annotated[
+        Mapping[str, str],
+        Option("server_metadata", "top_level.parse_server_metadata", Logged("metadata", style="hidden")),
+    ] = MappingProxyType({})
 
-    log: LogOptions = LogOptions()
-    pid_file: str = ""
-    ports_file_dir: str = ""
+    log: Annotated[LogOptions, Group(Reload.BY_FIELD)] = LogOptions()
+    pid_file: Annotated[str, Option("pid_file pidfile", "string", Logged())] = ""
+    ports_file_dir: Annotated[str, Option("ports_file_dir", "string", Logged())] = ""
 
-    http_host: str = ""
-    http_port: int = 0
-    https_port: int = 0
-    http_base_path: str = ""
-    profiling_port: int = 0
+    http_host: Annotated[str, Derived(Reload.OWN_RULE)] = ""
+    http_port: Annotated[int, Option("http_port monitor_port", "integer", Restart("HTTPPort"))] = 0
+    https_port: Annotated[int, Option("https_port", "integer", Restart("HTTPSPort"))] = 0
+    http_base_path: Annotated[str, Option("http_base_path", "string", Restart("HTTPBasePath"))] = ""
+    profiling_port: Annotated[int, Option("prof_port", "integer", Restart("ProfPort"))] = 0
 
-    max_connections: int = 65_536
+    max_connections: Annotated[
+        int, Option("max_connections max_conn", "top_level.parse_max_connections", Reload.OWN_RULE)
+    ] = 65_536
     """0 allows no connections (nats-server stores this as -1)."""
-    max_subscriptions: int = 0
-    max_sub_tokens: int = 0
-    max_control_line_bytes: int = 4_096
-    max_connect_line_bytes: int = 0
+    max_subscriptions: Annotated[int, Option("max_subscriptions max_subs", "integer", Restart("MaxSubs"))] = 0
+    max_sub_tokens: Annotated[
+        int, Option("max_sub_tokens max_subscription_tokens", "top_level.parse_max_sub_tokens", Restart("MaxSubTokens"))
+    ] = 0
+    max_control_line_bytes: Annotated[int, Option("max_control_line", "int32", Logged())] = 4_096
+    max_connect_line_bytes: Annotated[int, Option("max_connect_line", "int32", Logged())] = 0
     """0 applies `max_control_line_bytes` to CONNECT too."""
-    max_payload_bytes: int = 1_048_576
-    max_pending_bytes: int = 67_108_864
-    max_closed_clients: int = 10_000
-    ping_interval_ns: int = 120 * SECOND
-    ping_max: int = 2
-    write_deadline_ns: int = 10 * SECOND
-    write_timeout: str = "default"
-    lame_duck_duration_ns: int = 120 * SECOND
-    lame_duck_grace_ns: int = 10 * SECOND
-    no_fast_producer_stall: bool = False
-    no_header_support: bool = False
-    no_sublist_cache: bool = False
-    proxy_protocol: bool = False
-    connect_error_reports: int = 3_600
-    reconnect_error_reports: int = 1
-    store_dir: str = ""
+    max_payload_bytes: Annotated[int, Option("max_payload", "int32", Logged())] = 1_048_576
+    max_pending_bytes: Annotated[int, Option("max_pending", "integer", Restart("MaxPending"))] = 67_108_864
+    max_closed_clients: Annotated[int, Option("max_closed_clients", "integer", Restart("MaxClosedClients"))] = 10_000
+    ping_interval_ns: Annotated[int, Option("ping_interval", "duration", Logged())] = 120 * SECOND
+    ping_max: Annotated[int, Option("ping_max", "integer", Logged())] = 2
+    write_deadline_ns: Annotated[int, Option("write_deadline", "duration", Logged())] = 10 * SECOND
+    write_timeout: Annotated[str, Option("write_timeout", "write_timeout", Reload.OWN_RULE)] = "default"
+    lame_duck_duration_ns: Annotated[
+        int, Option("lame_duck_duration", "top_level.parse_lame_duck_duration", Restart("LameDuckDuration"))
+    ] = 120 * SECOND
+    lame_duck_grace_ns: Annotated[
+        int, Option("lame_duck_grace_period", "top_level.parse_lame_duck_grace_period", Restart("LameDuckGracePeriod"))
+    ] = 10 * SECOND
+    no_fast_producer_stall: Annotated[bool, Option("no_fast_producer_stall", "boolean", Reload.OWN_RULE)] = False
+    no_header_support: Annotated[bool, Option("no_header_support", "boolean", Restart("NoHeaderSupport"))] = False
+    no_sublist_cache: Annotated[
+        bool, Option("disable_sublist_cache no_sublist_cache", "boolean", Restart("NoSublistCache"))
+    ] = False
+    proxy_protocol: Annotated[bool, Option("proxy_protocol", "boolean", Restart("ProxyProtocol"))] = False
+    connect_error_reports: Annotated[int, Option("connect_error_reports", "integer", Logged())] = 3_600
+    reconnect_error_reports: Annotated[int, Option("reconnect_error_reports", "integer", Logged())] = 1
+    store_dir: Annotated[str, Option("store_dir storedir", "store_dir", Reload.OWN_RULE)] = ""
 
-    authorization: AuthorizationOptions = AuthorizationOptions()
-    no_auth_user: str = ""
-    default_sentinel: str = ""
+    authorization: Annotated[
+        AuthorizationOptions, Option("authorization", "authorization.parse_authorization", Reload.BY_FIELD)
+    ] = AuthorizationOptions()
+    no_auth_user: Annotated[str, Option("no_auth_user", "string", Reload.OWN_RULE)] = ""
+    default_sentinel: Annotated[str, Option("default_sentinel", "string", Logged(style="redacted"))] = ""
     """The user JWT for connections that present none."""
-    accounts: tuple[AccountOptions, ...] = ()
-    system_account: str = ""
-    no_system_account: bool = False
-    operators: OperatorOptions = OperatorOptions()
-    mappings: tuple[SubjectMapping, ...] = ()
+    accounts: Annotated["tuple[AccountOptions, ...]", Option("accounts", "accounts.parse_accounts", Reload.SILENT)] = ()
+    system_account: Annotated[
+        str, Option("system_account system", "top_level.parse_system_account", Reload.OWN_RULE)
+    ] = ""
+    no_system_account: Annotated[
+        bool, Option("no_system_account no_system no_sys_acc", "boolean", Restart("NoSystemAccount"))
+    ] = False
+    operators: Annotated[OperatorOptions, Group(Reload.BY_FIELD)] = OperatorOptions()
+    mappings: Annotated[
+        "tuple[SubjectMapping, ...]", Option("mappings maps", "mappings.parse_mappings", Reload.SILENT)
+    ] = ()
 
-    tls: TlsOptions | None = None
-    tls_from_flags: bool = False
+    tls: Annotated["TlsOptions | None", Option("tls", "tls.parse_tls", Reload.OWN_RULE)] = None
+    tls_from_flags: Annotated[bool, Derived(Restart("TLS"))] = False
     """TLS was enabled by flags. They do not survive a reload, so the node rejects reloads."""
-    allow_non_tls: bool = False
-    ocsp: OcspOptions | None = None
-    ocsp_cache: OcspCacheOptions | None = None
-    websocket: WebsocketOptions | None = None
-    mqtt: MqttOptions | None = None
-    cluster: ClusterOptions | None = None
-    proxies: ProxiesOptions | None = None
-    leafnodes: LeafnodesOptions | None = None
-    gateway: GatewayOptions | None = None
-    jetstream: JetStreamOptions | None = None
-    jetstream_disabled: bool = False
+    allow_non_tls: Annotated[bool, Option("allow_non_tls", "boolean", Restart("AllowNonTLS"))] = False
+    ocsp: Annotated["OcspOptions | None", Option("ocsp", "ocsp.parse_ocsp", Logged("OCSP", style="hidden"))] = None
+    ocsp_cache: Annotated["OcspCacheOptions | None", Option("ocsp_cache", "ocsp.parse_ocsp_cache", Reload.OWN_RULE)] = (
+        None
+    )
+    websocket: Annotated[
+        "WebsocketOptions | None", Option("websocket ws", "listeners.parse_websocket", Reload.OWN_RULE)
+    ] = None
+    mqtt: Annotated["MqttOptions | None", Option("mqtt", "listeners.parse_mqtt", Reload.OWN_RULE)] = None
+    cluster: Annotated["ClusterOptions | None", Option("cluster", "cluster.parse_cluster", Reload.OWN_RULE)] = None
+    proxies: Annotated["ProxiesOptions | None", Option("proxies", "authorization.parse_proxies", Reload.OWN_RULE)] = (
+        None
+    )
+    leafnodes: Annotated[
+        "LeafnodesOptions | None", Option("leafnodes leaf", "leafnodes.parse_leafnodes", Reload.OWN_RULE)
+    ] = None
+    gateway: Annotated["GatewayOptions | None", Option("gateway", "gateway.parse_gateway", Reload.OWN_RULE)] = None
+    jetstream: Annotated["JetStreamOptions | None", Derived(Reload.BY_FIELD)] = None
+    jetstream_disabled: Annotated[bool, Derived(Reload.SILENT)] = False
     """The configuration or a flag turns JetStream off, as opposed to not mentioning it."""
-    js_domain: DomainOptions = DomainOptions()
-    default_js_domain: Mapping[str, str] = MappingProxyType({})
+    js_domain: Annotated[DomainOptions, Derived(Reload.BY_FIELD)] = DomainOptions()
+    default_js_domain: Annotated[
+        Mapping[str, str], Option("default_js_domain", "jetstream.parse_default_js_domain", Reload.OWN_RULE)
+    ] = MappingProxyType({})
     """Default JetStream domain by account. An empty domain lets API requests cross leafnode connections unchanged."""
 
-    fleet: FleetOptions = FleetOptions()
+    fleet: Annotated[FleetOptions, Option("fleet", "fleet.parse_fleet", Reload.BY_FIELD)] = FleetOptions()
 
-    config_file: str = ""
-    config_digest: str = ""
+    config_file: Annotated[str, Derived(Reload.SILENT)] = ""
+    config_digest: Annotated[str, Derived(Reload.OWN_RULE)] = ""
 
     __repr__ = repr_without("default_sentinel")
 

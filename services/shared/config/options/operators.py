@@ -1,10 +1,10 @@
 """Operator mode and account resolver options."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Struct
+
+from services.shared.config.options.fields import Derived, Option, Reload
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 class AccountServerOptions(Struct, frozen=True, kw_only=True):
     """`fleet { account_server { ... } }`. A `port` of -1 picks a free port; `read_only` rejects updates."""
 
-    host: str = "127.0.0.1"
-    port: int = 9090
-    read_only: bool = False
-    tls: TlsOptions | None = None
+    host: Annotated[str, Derived()] = "127.0.0.1"
+    port: Annotated[int, Derived()] = 9090
+    read_only: Annotated[bool, Option("read_only", "boolean")] = False
+    tls: Annotated["TlsOptions | None", Option("tls", "fleet.parse_account_server_tls")] = None
 
 
 class ResolverDirectory(Struct, frozen=True, kw_only=True):
@@ -49,16 +49,22 @@ class OperatorOptions(Struct, frozen=True, kw_only=True):
     whose issuer has not been checked yet. With `directory` or `url`, more accounts are resolved at runtime.
     """
 
-    jwts: tuple[str, ...] = ()
-    trusted_keys: tuple[str, ...] = ()
-    bare_keys: tuple[str, ...] = ()
-    system_account: str = ""
-    resolver: str = ""
-    directory: ResolverDirectory | None = None
-    url: str = ""
-    url_tls: TlsOptions | None = None
-    preloads: tuple[AccountOptions, ...] = ()
-    pinned: tuple[str, ...] = ()
+    jwts: Annotated[tuple[str, ...], Derived(Reload.OWN_RULE)] = ()
+    trusted_keys: Annotated[tuple[str, ...], Derived(Reload.SILENT)] = ()
+    bare_keys: Annotated[
+        tuple[str, ...], Option("trusted trusted_keys", "operators.parse_trusted_keys", Reload.OWN_RULE)
+    ] = ()
+    system_account: Annotated[str, Derived(Reload.SILENT)] = ""
+    resolver: Annotated[str, Derived(Reload.OWN_RULE)] = ""
+    directory: Annotated[ResolverDirectory | None, Derived(Reload.OWN_RULE)] = None
+    url: Annotated[str, Derived(Reload.OWN_RULE)] = ""
+    url_tls: Annotated["TlsOptions | None", Option("resolver_tls", "tls.parse_tls", Reload.SILENT)] = None
+    preloads: Annotated[
+        "tuple[AccountOptions, ...]", Option("resolver_preload", "operators.parse_preloads", Reload.SILENT)
+    ] = ()
+    pinned: Annotated[
+        tuple[str, ...], Option("resolver_pinned_accounts", "operators.parse_pinned_accounts", Reload.SILENT)
+    ] = ()
     """If set, only users of these accounts and the system account may connect."""
 
     @property

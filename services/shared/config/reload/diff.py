@@ -2,25 +2,28 @@
 
 A reload is all or nothing: if any change is rejected, none of the new options may be applied. Messages never include
 secrets.
+
+An option that is declared as `Restart` or `Logged` needs nothing here. Those that are named here have a fixed place in
+the order, and the others follow them. The functions are the rules of the options that are declared as `OWN_RULE`.
 """
 
 from __future__ import annotations
 
 import re
-import zlib
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
+from services.shared.config.options.fields import Logged, Restart
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import ConsoleOptions, Options, OtlpOptions
+from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
+from services.shared.config.reload.changes import REDACTED, Change, Changes, RefusedChangeError, format_refusal
 from services.shared.config.units import SECOND, format_bool, format_float
 from services.shared.config.validation import configured_users
 from services.shared.wire.quote import quote
@@ -30,7 +33,6 @@ _GLOBAL_ACCOUNT: Final = "$G"
 _NO_CLUSTER: Final = ClusterOptions(host="")
 _DEFAULT_SYSTEM_ACCOUNT: Final = "$SYS"
 _AUTH_TIMEOUT_DEFAULT_NS: Final = 2 * SECOND
-_REDACTED: Final = "[REDACTED]"
 _CIPHERS: Final = {"chachapoly": "ChaCha20-Poly1305", "aes": "AES-GCM"}
 
 
@@ -53,65 +55,89 @@ def diff_options(*, old: Options, new: Options) -> ReloadRejected | ReloadAccept
     A port of -1 in `new` keeps the port from `old`, which may already be the bound port.
     """
     new = _keep_random_ports(old, new)
-    for name, render in _NOT_RELOADABLE:
-        before, after = render(old), render(new)
-        if before != after:
-            return _reject(name, before, after)
-    if _loses_no_auth_user(old, new):
-        return _reject("NoAuthUser", old.no_auth_user, new.no_auth_user)
-    if old.fleet.role_link != new.fleet.role_link:
-        return ReloadRejected(reason="config reload not supported for fleet role_link")
-    rejection = _check_encryption_keys(_jetstream(old), _jetstream(new))
-    if rejection is not None:
-        return rejection
-    if _websocket_without_files(old.websocket) != _websocket_without_files(new.websocket):
-        return _reject("Websocket", _format_websocket(old.websocket), _format_websocket(new.websocket))
-    if old.mqtt != new.mqtt:
-        from services.shared.config.reload.mqtt import check_mqtt_reload
-
-        if reason := check_mqtt_reload(old.mqtt, new.mqtt):
-            return ReloadRejected(reason=reason)
-    rejection = _check_cluster(old.cluster, new)
-    if rejection is not None:
-        return rejection
-    if _gateway_without_files(old.gateway) != _gateway_without_files(new.gateway):
-        return _reject("Gateway", _format_gateway(old.gateway), _format_gateway(new.gateway))
-    if old.leafnodes != new.leafnodes:
-        from services.shared.config.reload.leafnodes import check_leafnodes_reload
-
-        reason = check_leafnodes_reload(old.leafnodes, new.leafnodes)
-        if reason:
-            return ReloadRejected(reason=reason)
+    try:
+        _check_changes(old, new)
+    except RefusedChangeError as error:
+        return ReloadRejected(reason=str(error))
     return ReloadAccepted(
         options=new,
         lines=(*_log_lines(old, new), f"Reloaded server configuration ({new.config_digest})"),
     )
 
 
-def _check_encryption_keys(old: JetStreamOptions, new: JetStreamOptions) -> ReloadRejected | None:
-    """Reject changes to the JetStream encryption keys."""
-    for name, before, after in (
-        ("JetStreamKey", old.encryption_key, new.encryption_key),
-        ("JetStreamOldKey", old.previous_encryption_key, new.previous_encryption_key),
-    ):
-        if before != after:
-            return _reject(name, _REDACTED if before else "", _REDACTED if after else "")
-    return None
+def _check_changes(old: Options, new: Options) -> None:
+    """Raise RefusedChangeError for the first change that needs a restart."""
+    changes = Changes(old, new, kind=Restart)
+
+    def require_same(name: str, render: Callable[[Options], str]) -> None:
+        if render(old) != render(new):
+            raise _refuse(name, render(old), render(new))
+
+    _refuse_any(changes.take("server_name", "host", "port", "no_sublist_cache", "no_header_support"))
+    _refuse_any(changes.take("max_subscriptions", "max_sub_tokens"))
+    require_same("TrustedOperators", _operators)
+    require_same("AccountResolver", _resolver)
+    require_same("SystemAccount", _system_account)
+    _refuse_any(changes.take("no_system_account", "authorization.callout", "authorization", "proxy_protocol"))
+    require_same("HTTPHost", lambda options: options.http_host or options.host)
+    _refuse_any(changes.take("http_port", "http_base_path", "https_port", "profiling_port"))
+    _refuse_any(changes.take("max_pending_bytes", "log", "tls_from_flags"))
+    require_same("TLSMap", _tls_map)
+    require_same("TLSRateLimit", _tls_rate_limit)
+    _refuse_any(changes.take("allow_non_tls"))
+    require_same("WriteTimeout", lambda options: "" if options.write_timeout == "default" else options.write_timeout)
+    _refuse_any(changes.take("max_closed_clients", "lame_duck_duration_ns", "lame_duck_grace_ns"))
+    require_same("JetStream", lambda options: format_bool(options.jetstream is not None))
+    require_same("JetStreamStoreDir", lambda options: options.store_dir if options.jetstream is not None else "")
+    _refuse_any(changes.take("js_domain"))
+    require_same("JsAccDefaultDomain", _default_domains)
+    _refuse_any(changes.take("feature_flags", "jetstream.request_queue_limit", "jetstream.info_queue_limit"))
+    require_same("NoJetStreamStrict", lambda options: format_bool(not _jetstream(options).strict))
+    _refuse_any(changes.take("jetstream.sync_interval_ns"))
+    require_same("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher])
+    _refuse_any(changes.take("jetstream.max_buffered_bytes", "jetstream.max_buffered_messages"))
+    _refuse_any(changes.take("fleet.routers", "fleet.pending_bytes_max", "fleet.index_cache_bytes"))
+    _refuse_any(changes.take("fleet.engine_threads", "fleet.stream_workers", "fleet.long_step_ns"))
+    _refuse_any(changes.take("fleet.console", "fleet.otlp", "fleet.trust_local_programs", "fleet.log_format"))
+    _refuse_any(changes.take("fleet.auto_finalize", "fleet.stream_sync_intervals", "fleet.local_reads"))
+    require_same("fleet account_server", _account_server)
+    _refuse_any(changes.take("fleet.data_dir"))
+    if _loses_no_auth_user(old, new):
+        raise _refuse("NoAuthUser", old.no_auth_user, new.no_auth_user)
+    _refuse_any(changes.take("fleet.role_link"))
+    _refuse_any(changes.take_rest())
+    _check_blocks(old, new)
 
 
-def _check_cluster(old: ClusterOptions | None, options: Options) -> ReloadRejected | None:
-    """Reject a changed route listener or a dedicated route for an unknown account."""
+def _check_blocks(old: Options, new: Options) -> None:
+    """Raise RefusedChangeError if a listener's block has a change that needs a restart."""
+    if _websocket_without_files(old.websocket) != _websocket_without_files(new.websocket):
+        raise _refuse("Websocket", _format_websocket(old.websocket), _format_websocket(new.websocket))
+    if old.mqtt != new.mqtt:
+        from services.shared.config.reload.mqtt import check_mqtt_reload
+
+        check_mqtt_reload(old.mqtt, new.mqtt)
+    _check_cluster(old.cluster, new)
+    if _gateway_without_files(old.gateway) != _gateway_without_files(new.gateway):
+        raise _refuse("Gateway", _format_gateway(old.gateway), _format_gateway(new.gateway))
+    if old.leafnodes != new.leafnodes:
+        from services.shared.config.reload.leafnodes import check_leafnodes_reload
+
+        check_leafnodes_reload(old.leafnodes, new.leafnodes)
+
+
+def _check_cluster(old: ClusterOptions | None, options: Options) -> None:
+    """Refuse a changed route listener or a dedicated route for an unknown account."""
     before, after = old or _NO_CLUSTER, options.cluster or _NO_CLUSTER
     if before.host != after.host:
-        return _reject("cluster host", before.host, after.host)
+        raise _refuse("cluster host", before.host, after.host)
     if before.port != after.port:
-        return _reject("cluster port", str(before.port), str(after.port))
+        raise _refuse("cluster port", str(before.port), str(after.port))
     known = {account.name for account in options.accounts} | {_GLOBAL_ACCOUNT, options.system_account, *before.accounts}
     for name in after.accounts:
         if name not in known:
             text = f"unable to add account {quote(name)} to the list of dedicated routes: account missing"
-            return ReloadRejected(reason=text)
-    return None
+            raise RefusedChangeError(text)
 
 
 def _format_gateway(gateway: GatewayOptions | None) -> str:
@@ -121,8 +147,13 @@ def _format_gateway(gateway: GatewayOptions | None) -> str:
     return f"{gateway.name} {gateway.host}:{gateway.port} with {len(gateway.gateways)} gateways".lstrip()
 
 
-def _reject(name: str, old: str, new: str) -> ReloadRejected:
-    return ReloadRejected(reason=f"config reload not supported for {name}: old={old}, new={new}")
+def _refuse(name: str, old: str, new: str) -> RefusedChangeError:
+    return RefusedChangeError(format_refusal(name, old, new))
+
+
+def _refuse_any(changes: list[Change]) -> None:
+    if changes:
+        raise RefusedChangeError(changes[0].format_refusal())
 
 
 def _keep_random_ports(old: Options, new: Options) -> Options:
@@ -150,7 +181,7 @@ def _keep_random_ports(old: Options, new: Options) -> Options:
     return new
 
 
-# Options that cannot be reloaded, in the order nats-server checks them.
+# What the refusals compare and show.
 
 
 def _tls_map(options: Options) -> str:
@@ -190,97 +221,6 @@ def _resolver(options: Options) -> str:
 def _account_server(options: Options) -> str:
     server = options.fleet.account_server
     return "none" if server is None else f"{'http' if server.tls is None else 'https'}://{server.host}:{server.port}"
-
-
-def _format_value(value: object) -> str:
-    """Format an option or a block in the manner of a configuration file."""
-    if isinstance(value, Struct):
-        return f"{{{', '.join(f'{name}: {_format_value(each)}' for name, each in asdict(value).items())}}}"
-    if isinstance(value, tuple):
-        return f"[{', '.join(map(_format_value, value))}]"
-    if isinstance(value, bool):
-        return format_bool(value)
-    return "none" if value is None else quote(value) if isinstance(value, str) else str(value)
-
-
-def _format_digest(secret: str) -> str:
-    return f"digest {zlib.crc32(secret.encode(errors='surrogateescape')):08x}"
-
-
-def _console_option(name: str, options: Options) -> str:
-    if name == "scrape_token":
-        return _format_digest(options.fleet.console.scrape_token)
-    return _format_value(getattr(options.fleet.console, name))
-
-
-def _otlp_option(name: str, options: Options) -> str:
-    """The headers may have a secret, so only a short digest of them is shown."""
-    otlp = options.fleet.otlp or OtlpOptions()
-    if name == "headers":
-        return _format_digest(repr(sorted(otlp.headers.items())))
-    return _format_value(getattr(otlp, name))
-
-
-_NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
-    ("ServerName", lambda options: options.server_name),
-    ("Host", lambda options: options.host),
-    ("Port", lambda options: str(options.port)),
-    ("NoSublistCache", lambda options: format_bool(options.no_sublist_cache)),
-    ("NoHeaderSupport", lambda options: format_bool(options.no_header_support)),
-    ("MaxSubs", lambda options: str(options.max_subscriptions)),
-    ("MaxSubTokens", lambda options: str(options.max_sub_tokens)),
-    ("TrustedOperators", _operators),
-    ("AccountResolver", _resolver),
-    ("SystemAccount", _system_account),
-    ("NoSystemAccount", lambda options: format_bool(options.no_system_account)),
-    ("AuthCallout", lambda options: _format_value(options.authorization.callout)),
-    ("ProxyRequired", lambda options: format_bool(options.authorization.proxy_required)),
-    ("ProxyProtocol", lambda options: format_bool(options.proxy_protocol)),
-    ("HTTPHost", lambda options: options.http_host or options.host),
-    ("HTTPPort", lambda options: str(options.http_port)),
-    ("HTTPBasePath", lambda options: options.http_base_path),
-    ("HTTPSPort", lambda options: str(options.https_port)),
-    ("ProfPort", lambda options: str(options.profiling_port)),
-    ("MaxPending", lambda options: str(options.max_pending_bytes)),
-    ("LogSizeLimit", lambda options: str(options.log.log_size_limit_bytes)),
-    ("LogMaxFiles", lambda options: str(options.log.log_max_num)),
-    ("TLS", lambda options: format_bool(options.tls_from_flags)),
-    ("TLSMap", _tls_map),
-    ("TLSRateLimit", _tls_rate_limit),
-    ("AllowNonTLS", lambda options: format_bool(options.allow_non_tls)),
-    ("WriteTimeout", lambda options: "" if options.write_timeout == "default" else options.write_timeout),
-    ("MaxClosedClients", lambda options: str(options.max_closed_clients)),
-    ("LameDuckDuration", lambda options: format_go_duration(options.lame_duck_duration_ns)),
-    ("LameDuckGracePeriod", lambda options: format_go_duration(options.lame_duck_grace_ns)),
-    ("JetStream", lambda options: format_bool(options.jetstream is not None)),
-    ("JetStreamStoreDir", lambda options: options.store_dir if options.jetstream is not None else ""),
-    ("JetStreamDomain", lambda options: options.js_domain.name),
-    ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
-    ("JsAccDefaultDomain", _default_domains),
-    ("feature_flags js_ack_fc_v2", lambda options: format_bool(options.feature_flags.js_ack_fc_v2)),
-    ("JetStreamRequestQueueLimit", lambda options: str(_jetstream(options).request_queue_limit)),
-    ("JetStreamInfoQueueLimit", lambda options: str(_jetstream(options).info_queue_limit)),
-    ("NoJetStreamStrict", lambda options: format_bool(not _jetstream(options).strict)),
-    ("SyncInterval", lambda options: format_go_duration(_jetstream(options).sync_interval_ns)),
-    ("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher]),
-    ("StreamMaxBufferedSize", lambda options: str(_jetstream(options).max_buffered_bytes)),
-    ("StreamMaxBufferedMsgs", lambda options: str(_jetstream(options).max_buffered_messages)),
-    ("fleet routers", lambda options: str(options.fleet.routers)),
-    ("fleet pending_bytes_max", lambda options: str(options.fleet.pending_bytes_max)),
-    ("fleet index_cache_bytes", lambda options: str(options.fleet.index_cache_bytes)),
-    ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
-    ("fleet stream_workers", lambda options: str(options.fleet.stream_workers)),
-    ("fleet long_step", lambda options: format_go_duration(options.fleet.long_step_ns)),
-    *((f"fleet console {name}", partial(_console_option, name)) for name in ConsoleOptions.__struct_fields__),
-    *((f"fleet otlp {name}", partial(_otlp_option, name)) for name in OtlpOptions.__struct_fields__),
-    ("fleet trust_local_programs", lambda options: format_bool(options.fleet.trust_local_programs)),
-    ("fleet log_format", lambda options: options.fleet.log_format),
-    ("fleet auto_finalize", lambda options: format_bool(options.fleet.auto_finalize)),
-    ("fleet stream_sync_intervals", lambda options: format_bool(options.fleet.stream_sync_intervals)),
-    ("fleet local_reads", lambda options: format_bool(options.fleet.local_reads)),
-    ("fleet account_server", _account_server),
-    ("fleet data_dir", lambda options: options.fleet.data_dir),
-)
 
 
 def _loses_no_auth_user(old: Options, new: Options) -> bool:
@@ -328,8 +268,8 @@ def _format_websocket(websocket: WebsocketOptions | None) -> str:
         options.pass_cookie,
         options.token_cookie,
         options.user,
-        _REDACTED if options.password else "",
-        _REDACTED if options.token else "",
+        REDACTED if options.password else "",
+        REDACTED if options.token else "",
         _seconds(options.auth_timeout_ns or 0),
         format_bool(options.no_tls),
         "<nil>" if tls is None else "<tls>",
@@ -354,19 +294,25 @@ def _seconds(duration_ns: int) -> str:
 
 
 def _log_lines(old: Options, new: Options) -> Iterator[str]:
+    changes = Changes(old, new, kind=Logged)
+
+    def take_lines(*paths: str) -> list[str]:
+        return [change.format_line() for change in changes.take(*paths)]
+
     if old.client_advertise != new.client_advertise:
         yield f"Reload: client_advertise = {new.client_advertise}"
-    yield from _changed(old, new, _LOG_LINES)
+    yield from take_lines("log.trace", "log.debug", "log.trace_verbose", "log.trace_headers")
+    yield from take_lines("log.logtime", "log.logtime_utc")
     if old.max_connections != new.max_connections:
         yield f"Reloaded: max_connections = {new.max_connections or -1}"
     if _nkey_users_reloaded(old, new):
         yield "Reloaded: authorization nkey users"
     yield "Reloaded: authorization users"
     yield "Reloaded: accounts"
-    for name, field in (("username", "user"), ("password", "password"), ("token", "token")):
-        if getattr(old.authorization, field) != getattr(new.authorization, field):
-            yield f"Reloaded: authorization {name}"
-    yield from _changed(old, new, _LIMIT_LINES)
+    yield from take_lines("authorization", "ping_interval_ns", "ping_max")
+    if _auth_timeout_ns(old) != _auth_timeout_ns(new):
+        yield f"Reloaded: authorization timeout = {_seconds(_auth_timeout_ns(new))}"
+    yield from take_lines("max_control_line_bytes", "max_connect_line_bytes", "max_payload_bytes")
     if old.no_fast_producer_stall != new.no_fast_producer_stall:
         yield f"Reloaded: fast producers will {'not ' if new.no_fast_producer_stall else ''}be stalled"
     if _without_routes(old.cluster) != _without_routes(new.cluster):
@@ -381,77 +327,23 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         from services.shared.config.reload.mqtt import mqtt_lines
 
         yield from mqtt_lines(old.mqtt, new.mqtt)
-    yield from _changed(old, new, _FILE_LINES)
+    yield from take_lines("pid_file", "ports_file_dir", "log.log_file", "log.syslog", "log.remote_syslog")
     if (old.cluster or _NO_CLUSTER).routes != (new.cluster or _NO_CLUSTER).routes:
         yield "Reloaded: cluster routes"
     yield from _tls_lines(old.tls, new.tls)
-    yield from _changed(old, new, _LATE_LINES)
-    if old.ocsp != new.ocsp:
-        yield "Reloaded: OCSP"
+    yield from take_lines("write_deadline_ns", "log", "connect_error_reports", "reconnect_error_reports", "ocsp")
     if old.ocsp_cache != new.ocsp_cache:
         yield "Reloaded OCSP peer cache"
-    if old.default_sentinel != new.default_sentinel:
-        yield f"Reloaded: default_sentinel = {_REDACTED if new.default_sentinel else ''}"
-    if old.server_tags != new.server_tags:
-        yield "Reloaded: tags"
-    if old.server_metadata != new.server_metadata:
-        yield "Reloaded: metadata"
-    if old.feature_flags.js_api_reply_v2 != new.feature_flags.js_api_reply_v2:
-        yield f"Reloaded: feature_flags js_api_reply_v2 = {format_bool(new.feature_flags.js_api_reply_v2)}"
-    if _jetstream(old).max_memory_bytes != _jetstream(new).max_memory_bytes:
-        yield f"Reloaded: JetStream max_mem_store = {_jetstream(new).max_memory_bytes}"
-    if _jetstream(old).max_file_bytes != _jetstream(new).max_file_bytes:
-        yield f"Reloaded: JetStream max_file_store = {_jetstream(new).max_file_bytes}"
-    if _jetstream(old).limits != _jetstream(new).limits:
-        yield "Reloaded: JetStream limits"
+    yield from take_lines("default_sentinel", "server_tags", "server_metadata", "feature_flags", "jetstream")
     if old.fleet.account_server != new.fleet.account_server:
         yield "Reloaded: fleet account_server"
-    if old.fleet.issuers != new.fleet.issuers:
-        yield "Reloaded: fleet issuers"
+    for change in changes.take_rest():
+        yield change.format_line()
     yield from _proxy_lines(_trusted_proxies(old), _trusted_proxies(new))
 
 
 def _without_routes(cluster: ClusterOptions | None) -> ClusterOptions:
     return replace(cluster or _NO_CLUSTER, routes=())
-
-
-_Line = tuple[str, Callable[[Options], str]]
-
-_LOG_LINES: Final[tuple[_Line, ...]] = (
-    ("trace", lambda options: format_bool(options.log.trace)),
-    ("debug", lambda options: format_bool(options.log.debug)),
-    ("trace_verbose", lambda options: format_bool(options.log.trace_verbose)),
-    ("trace_headers", lambda options: format_bool(options.log.trace_headers)),
-    ("logtime", lambda options: format_bool(options.log.logtime)),
-    ("logtime_utc", lambda options: format_bool(options.log.logtime_utc)),
-)
-_LIMIT_LINES: Final[tuple[_Line, ...]] = (
-    ("ping_interval", lambda options: format_go_duration(options.ping_interval_ns)),
-    ("ping_max", lambda options: str(options.ping_max)),
-    ("authorization timeout", lambda options: _seconds(_auth_timeout_ns(options))),
-    ("max_control_line", lambda options: str(options.max_control_line_bytes)),
-    ("max_connect_line", lambda options: str(options.max_connect_line_bytes)),
-    ("max_payload", lambda options: str(options.max_payload_bytes)),
-)
-_FILE_LINES: Final[tuple[_Line, ...]] = (
-    ("pid_file", lambda options: options.pid_file),
-    ("ports_file_dir", lambda options: options.ports_file_dir),
-    ("log_file", lambda options: options.log.log_file),
-    ("syslog", lambda options: format_bool(options.log.syslog)),
-    ("remote_syslog", lambda options: options.log.remote_syslog),
-)
-_LATE_LINES: Final[tuple[_Line, ...]] = (
-    ("write_deadline", lambda options: format_go_duration(options.write_deadline_ns)),
-    ("max_traced_msg_len", lambda options: str(options.log.max_traced_msg_len)),
-    ("connect_error_reports", lambda options: str(options.connect_error_reports)),
-    ("reconnect_error_reports", lambda options: str(options.reconnect_error_reports)),
-)
-
-
-def _changed(old: Options, new: Options, rows: tuple[_Line, ...]) -> Iterator[str]:
-    for name, render in rows:
-        if render(old) != render(new):
-            yield f"Reloaded: {name} = {render(new)}"
 
 
 def _auth_timeout_ns(options: Options) -> int:

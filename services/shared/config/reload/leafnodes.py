@@ -6,11 +6,13 @@ are matched by `identity`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from services.shared.config.options.cluster import CompressionOptions
+from services.shared.config.options.fields import Logged, Restart
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+from services.shared.config.reload.changes import Changes, RefusedChangeError, format_refusal
 from services.shared.config.units import format_bool
 from services.shared.config.urls import redact_url
 from services.shared.wire.quote import quote
@@ -20,23 +22,21 @@ _NONE: Final = LeafnodesOptions()
 _GLOBAL_ACCOUNT: Final = "$G"
 
 
-_NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[LeafnodesOptions], str]], ...]] = (
-    ("Host", lambda leafnodes: leafnodes.host if leafnodes.port else ""),
-    ("Port", lambda leafnodes: str(leafnodes.port)),
-    ("Advertise", lambda leafnodes: leafnodes.advertise),
-    ("NoAdvertise", lambda leafnodes: format_bool(leafnodes.no_advertise)),
-    ("MinVersion", lambda leafnodes: leafnodes.min_version),
-    ("IsolateLeafnodeInterest", lambda leafnodes: format_bool(leafnodes.isolate)),
-)
+def check_leafnodes_reload(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -> None:
+    """Raise RefusedChangeError if the change needs a restart."""
+    before, after = old or _NONE, new or _NONE
+    if _listen_host(before) != _listen_host(after):
+        raise _refuse("Host", _listen_host(before), _listen_host(after))
+    for change in Changes(before, after, kind=Restart).take_rest():
+        raise _refuse(change.name, change.format_value(change.old), change.format_value(change.new))
 
 
-def check_leafnodes_reload(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -> str:
-    """Return why the block cannot be reloaded, or an empty string if it can."""
-    for name, render in _NOT_RELOADABLE:
-        before, after = render(old or _NONE), render(new or _NONE)
-        if before != after:
-            return f'config reload not supported for LeafNode: field "{name}": old={before}, new={after}'
-    return ""
+def _listen_host(leafnodes: LeafnodesOptions) -> str:
+    return leafnodes.host if leafnodes.port else ""
+
+
+def _refuse(name: str, old: str, new: str) -> RefusedChangeError:
+    return RefusedChangeError(format_refusal(f'LeafNode: field "{name}"', old, new))
 
 
 def leafnode_lines(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -> Iterator[str]:
@@ -46,18 +46,8 @@ def leafnode_lines(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -
         yield "Reloaded: LeafNode authorization"
     if before.compression != after.compression:
         yield f"Reloaded: LeafNode Compression value is: {_format_compression(after.compression)}"
-    for name, old_ns, new_ns in (
-        ("ReconnectInterval", before.reconnect_ns, after.reconnect_ns),
-        ("DialTimeout", before.dial_timeout_ns, after.dial_timeout_ns),
-        ("PingInterval", before.ping_interval_ns, after.ping_interval_ns),
-        ("WriteDeadline", before.write_deadline_ns, after.write_deadline_ns),
-    ):
-        if old_ns != new_ns:
-            yield f"Reloaded: LeafNode {name} value is: {format_go_duration(new_ns)}"
-    if before.ping_max != after.ping_max:
-        yield f"Reloaded: LeafNode MaxPingsOut value is: {after.ping_max}"
-    if before.write_timeout != after.write_timeout:
-        yield f"Reloaded: LeafNode WriteTimeout value is: {after.write_timeout}"
+    for change in Changes(before, after, kind=Logged).take_rest():
+        yield f"Reloaded: LeafNode {change.name} value is: {change.format_value(change.new)}"
     if before.tls != after.tls:
         yield "Reloaded: LeafNode tls"
     new_remotes = {remote.identity: remote for remote in after.remotes}

@@ -8,25 +8,24 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.accounts import AccountJetStream, AccountLimits, AccountOptions, AccountTrace
+from services.shared.config.nested_fields import apply_fields
+from services.shared.config.options.accounts import AccountLimits, AccountOptions, AccountTrace
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.schema.authorization import parse_users, register_users, with_default_permissions
-from services.shared.config.schema.mappings import parse_mappings
-from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
     GLOBAL_ACCOUNT,
     Entry,
     SchemaContext,
     as_integer,
     as_string,
+    derive_table,
+    find_parser,
     format_value,
     go_type,
     read_block,
     table,
     unknown_field_in,
 )
-from services.shared.config.schema.usage_limits import RATE_RULES, parse_user_usage
 from services.shared.config.syntax.values import ConfigMap, Value
 from services.shared.config.units import INT32_MAX
 from services.shared.identity.permissions import Permissions
@@ -146,7 +145,7 @@ def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOpti
     return account
 
 
-def _nkey(entry: Entry) -> str:
+def parse_nkey(entry: Entry) -> str:
     from services.shared.identity.nkeys import KeyKind, is_public
 
     data = entry.value.data
@@ -156,7 +155,7 @@ def _nkey(entry: Entry) -> str:
     raise entry.error(f"Not a valid public nkey for an account: {seen}")
 
 
-def _users(entry: Entry) -> tuple[UserOptions, ...]:
+def parse_account_users(entry: Entry) -> tuple[UserOptions, ...]:
     parsed = parse_users(entry)
     if parsed and entry.context.single_identity:
         raise entry.error(f"Can not have a {entry.context.single_identity} and accounts")
@@ -164,7 +163,7 @@ def _users(entry: Entry) -> tuple[UserOptions, ...]:
     return parsed
 
 
-def _limits(entry: Entry) -> AccountLimits:
+def parse_limits(entry: Entry) -> AccountLimits:
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"Expected account limits to be a map/struct, got {format_value(entry.value.data)}")
     fields = read_block(
@@ -173,45 +172,13 @@ def _limits(entry: Entry) -> AccountLimits:
     return apply_fields(AccountLimits(), fields)
 
 
-def _limit(entry: Entry) -> int:
+def parse_limit(entry: Entry) -> int:
     """Clamp a limit to 32 bits, as nats-server stores it."""
     return min(as_integer(entry.value), INT32_MAX)
 
 
-def _jetstream(entry: Entry) -> AccountJetStream | None:
-    from services.shared.config.schema.jetstream import parse_account_jetstream
-
-    return parse_account_jetstream(entry)
-
-
-def _exports(entry: Entry) -> Fields:
-    from services.shared.config.schema.imports_exports import parse_exports
-
-    return parse_exports(entry)
-
-
-def _imports(entry: Entry) -> Fields:
-    from services.shared.config.schema.imports_exports import parse_imports
-
-    return parse_imports(entry)
-
-
-_RULES: Final = table(
-    ("nkey", "nkey", _nkey),
-    ("users", "users", _users),
-    ("limits", "limits", _limits),
-    ("jetstream", "jetstream", _jetstream),
-    ("mappings maps", "mappings", parse_mappings),
-    ("msg_trace trace_dest", "trace", parse_account_trace),
-    ("exports", "*", _exports),
-    ("imports", "*", _imports),
-    ("default_permissions", "default_permissions", parse_permissions),
+_RULES: Final = derive_table(AccountOptions) | table(
+    ("exports", "*", find_parser("imports_exports.parse_exports")),
+    ("imports", "*", find_parser("imports_exports.parse_imports")),
 )
-_LIMIT_RULES: Final = table(
-    ("max_connections max_conn", "max_connections", _limit),
-    ("max_subscriptions max_subs", "max_subscriptions", _limit),
-    ("max_payload max_pay", "max_payload_bytes", _limit),
-    ("max_leafnodes max_leafs", "max_leafnodes", _limit),
-    *RATE_RULES,
-    ("per_user", "per_user", parse_user_usage),
-)
+_LIMIT_RULES: Final = derive_table(AccountLimits)

@@ -5,7 +5,6 @@ Usernames and nkeys must be unique across the whole file.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,13 +17,12 @@ from services.shared.config.options.authorization import (
     ProxiesOptions,
     UserOptions,
 )
-from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_map,
     as_string,
-    boolean,
+    derive_table,
     expect_list,
     expect_map,
     format_value,
@@ -36,7 +34,6 @@ from services.shared.config.schema.rules import (
     string_or_list,
     table,
 )
-from services.shared.config.schema.usage_limits import parse_user_usage
 from services.shared.config.syntax.values import Value
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import Permissions
@@ -56,7 +53,7 @@ def parse_proxies(entry: Entry) -> ProxiesOptions:
     return read_record(entry, ProxiesOptions(), _PROXIES_RULES, expected="expected proxies to be a map/struct")
 
 
-def _trusted(entry: Entry) -> tuple[str, ...]:
+def parse_trusted(entry: Entry) -> tuple[str, ...]:
     keys: list[str] = []
     for element in expect_list(entry.value, "expected proxies' trusted field to be an array"):
         with entry.context.diagnostics.collecting():
@@ -73,7 +70,7 @@ def _key(entry: Entry) -> str:
 
 
 _ENTRY_RULES: Final = table(("key public_key", "key", _key))
-_PROXIES_RULES: Final = table(("trusted", "trusted", _trusted))
+_PROXIES_RULES: Final = derive_table(ProxiesOptions)
 
 
 def parse_auth_callout(entry: Entry) -> CalloutOptions:
@@ -95,11 +92,11 @@ _POST_QUANTUM_CHARS_MIN: Final = 1000
 """The public keys of ML-DSA and X-Wing have over 1,200 bytes."""
 
 
-def _issuer(entry: Entry) -> str:
+def parse_issuer(entry: Entry) -> str:
     return _public_key(entry, KeyKind.ACCOUNT, expected="user to be a valid public account nkey")
 
 
-def _xkey(entry: Entry) -> str:
+def parse_xkey(entry: Entry) -> str:
     return _public_key(entry, KeyKind.CURVE, expected="xkey to be a valid public xkey")
 
 
@@ -112,18 +109,12 @@ def _public_key(entry: Entry, kind: KeyKind, *, expected: str) -> str:
     return key
 
 
-def _names(entry: Entry) -> tuple[str, ...]:
+def parse_names(entry: Entry) -> tuple[str, ...]:
     elements = expect_list(entry.value, f"Expected {entry.key.lower()} field to be an array")
     return tuple(as_string(element) for element in elements)
 
 
-_CALLOUT_RULES: Final = table(
-    ("issuer", "issuer", _issuer),
-    ("account acc", "account", string),
-    ("auth_users users", "auth_users", _names),
-    ("xkey key", "xkey", _xkey),
-    ("allowed_accounts", "allowed_accounts", _names),
-)
+_CALLOUT_RULES: Final = derive_table(CalloutOptions)
 
 
 def parse_authorization(entry: Entry) -> AuthorizationOptions:
@@ -195,7 +186,11 @@ def _find_identity_problem(user: UserOptions) -> str | None:
     return "Nkey users do not take usernames or passwords" if user.user or user.password else None
 
 
-def _connection_types(entry: Entry) -> tuple[str, ...]:
+def parse_timeout(entry: Entry) -> int:
+    return login_timeout(entry, block_name="authorization")
+
+
+def parse_connection_types(entry: Entry) -> tuple[str, ...]:
     types = tuple(name.upper() for name in string_or_list(entry, what="allowed connection types"))
     unknown = [name for name in types if name not in CONNECTION_TYPES]
     if unknown:
@@ -203,22 +198,5 @@ def _connection_types(entry: Entry) -> tuple[str, ...]:
     return types
 
 
-_USER_RULES: Final = table(
-    ("user username", "user", string),
-    ("password pass", "password", string),
-    ("nkey", "nkey", string),
-    ("permissions permission authorization", "permissions", parse_permissions),
-    ("allowed_connection_types connection_types clients", "connection_types", _connection_types),
-    ("limits", "usage", parse_user_usage),
-    ("proxy_required", "proxy_required", boolean),
-)
-_RULES: Final = table(
-    ("user username", "user", string),
-    ("password pass", "password", string),
-    ("token", "token", string),
-    ("timeout", "timeout_ns", partial(login_timeout, block_name="authorization")),
-    ("users", "users", parse_users),
-    ("default_permissions default_permission permissions", "permissions", parse_permissions),
-    ("auth_callout auth_hook", "callout", parse_auth_callout),
-    ("proxy_required", "proxy_required", boolean),
-)
+_USER_RULES: Final = derive_table(UserOptions)
+_RULES: Final = derive_table(AuthorizationOptions)

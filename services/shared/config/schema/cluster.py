@@ -6,13 +6,13 @@ from typing import Final
 
 from services.shared.config.nested_fields import Fields
 from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
-from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
+from services.shared.config.schema.links import UrlRules, refuse_client_logins
 from services.shared.config.schema.rules import (
     Entry,
     as_map,
     as_string,
     authorization_timeout,
-    boolean,
+    derive_table,
     duration,
     go_type,
     integer,
@@ -21,7 +21,6 @@ from services.shared.config.schema.rules import (
     read_record,
     string,
     table,
-    write_timeout,
 )
 from services.shared.config.urls import parse_route_url, redact_url
 from services.shared.identity.permissions import Permissions
@@ -35,7 +34,7 @@ def parse_cluster(entry: Entry) -> ClusterOptions:
     return read_record(entry, ClusterOptions(), _RULES, expected="Expected map to define cluster")
 
 
-def _name(entry: Entry) -> str:
+def parse_name(entry: Entry) -> str:
     name = string(entry)
     if " " in name:
         raise entry.error("cluster name cannot contain spaces")
@@ -54,6 +53,10 @@ def _authorization(entry: Entry) -> Fields:
     return read_block(block, _AUTHORIZATION_RULES, entry.context)
 
 
+def parse_routes(entry: Entry) -> tuple[str, ...]:
+    return UrlRules("route", parse_route_url, redact_url).many(entry)
+
+
 def _password(entry: Entry) -> str:
     if not (password := string(entry)):
         raise entry.error("the password of routes must not be empty")
@@ -68,7 +71,7 @@ def _alternate_password(entry: Entry) -> str:
     return password
 
 
-def _permissions(entry: Entry) -> Permissions:
+def parse_route_permissions(entry: Entry) -> Permissions:
     from services.shared.config.schema.permissions import parse_permissions
 
     parsed = parse_permissions(entry)
@@ -77,13 +80,13 @@ def _permissions(entry: Entry) -> Permissions:
     return parsed
 
 
-def _compression(entry: Entry) -> CompressionOptions:
+def parse_route_compression(entry: Entry) -> CompressionOptions:
     from services.shared.config.schema.compression import parse_compression
 
     return parse_compression(entry, default="accept", on="s2_fast")
 
 
-def _ping_interval(entry: Entry) -> int:
+def parse_ping_interval(entry: Entry) -> int:
     interval = duration(entry)
     if interval > ROUTE_PING_INTERVAL_MAX_NS:
         longest = format_go_duration(ROUTE_PING_INTERVAL_MAX_NS)
@@ -92,7 +95,7 @@ def _ping_interval(entry: Entry) -> int:
     return interval
 
 
-def _pool_size(entry: Entry) -> int:
+def parse_pool_size(entry: Entry) -> int:
     """Parse `pool_size`: 0 selects the default, and a negative value disables pooling."""
     size = integer(entry) or ClusterOptions().pool_size
     if size > POOL_SIZE_MAX:
@@ -100,7 +103,7 @@ def _pool_size(entry: Entry) -> int:
     return max(size, -1)
 
 
-def _accounts(entry: Entry) -> tuple[str, ...]:
+def parse_accounts(entry: Entry) -> tuple[str, ...]:
     if isinstance(entry.value.data, str):
         return (entry.value.data,)
     if not isinstance(entry.value.data, list):
@@ -108,31 +111,14 @@ def _accounts(entry: Entry) -> tuple[str, ...]:
     return tuple(as_string(element) for element in entry.value.data)
 
 
-_RULES: Final = table(
-    ("name", "name", _name),
+_RULES: Final = derive_table(ClusterOptions) | table(
     ("listen", "*", listen),
-    ("host net", "host", string),
-    ("port", "port", integer),
-    ("cluster_advertise advertise", "advertise", string),
-    ("no_advertise", "no_advertise", boolean),
     ("authorization authentication", "*", _authorization),
-    ("routes", "routes", UrlRules("route", parse_route_url, redact_url).many),
-    ("connect_retries", "connect_retries", connect_retries),
-    ("connect_backoff", "connect_backoff", boolean),
-    ("ping_interval", "ping_interval_ns", _ping_interval),
-    ("ping_max", "ping_max", integer),
-    ("write_deadline", "write_deadline_ns", duration),
-    ("write_timeout", "write_timeout", write_timeout),
-    ("pool_size", "pool_size", _pool_size),
-    ("accounts", "accounts", _accounts),
-    ("compression", "compression", _compression),
-    ("tls", "tls", tls_between_servers),
-    ("permissions", "permissions", _permissions),
 )
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", _password),
     ("alternate_password", "alternate_password", _alternate_password),
     ("timeout", "auth_timeout_ns", authorization_timeout),
-    ("permissions", "permissions", _permissions),
+    ("permissions", "permissions", parse_route_permissions),
 )

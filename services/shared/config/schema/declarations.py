@@ -26,7 +26,15 @@ _BUCKET_ALIASES: Final = {"history": "max_msgs_per_subject", "ttl": "max_age", "
 _SIZES: Final = ("max_bytes", "max_msg_size", "max_value_size")
 
 
-def parse_declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration, ...]:
+def parse_streams(entry: Entry) -> tuple[StreamDeclaration, ...]:
+    return _declarations(entry, are_buckets=False)
+
+
+def parse_buckets(entry: Entry) -> tuple[StreamDeclaration, ...]:
+    return _declarations(entry, are_buckets=True)
+
+
+def _declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration, ...]:
     """Convert a map from names to fields."""
     declarations = list[StreamDeclaration]()
     for each in list_declared(entry):

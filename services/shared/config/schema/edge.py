@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
 from services.shared.config.options.declarations import EdgeOptions, SiteGrant, SiteStream, StreamDeclaration
 from services.shared.config.schema.declarations import list_declared, parse_declaration
-from services.shared.config.schema.rules import Entry, expect_map, read_record, string, table
+from services.shared.config.schema.rules import Entry, derive_table, expect_map, read_record
 from services.shared.config.site_template import SITE_PLACEHOLDER, TEMPLATE_BYTES_MAX, build_site_template
 from services.shared.config.syntax.values import Value
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
@@ -41,7 +40,7 @@ def _texts(entry: Entry) -> tuple[str, ...]:
     return tuple(map(str, texts))
 
 
-def _subjects(entry: Entry) -> tuple[str, ...]:
+def parse_subjects(entry: Entry) -> tuple[str, ...]:
     for subject in (subjects := _texts(entry)):
         if not is_valid_subject(subject) or subject.split() != [subject]:
             raise entry.error(f"{quote(subject)} is not a valid subject")
@@ -54,8 +53,16 @@ def _check_stream_name(entry: Entry, name: str) -> str:
     return name
 
 
-def _stream_names(entry: Entry) -> tuple[str, ...]:
+def parse_stream_names(entry: Entry) -> tuple[str, ...]:
     return tuple(_check_stream_name(entry, name) for name in _texts(entry))
+
+
+def parse_groups(entry: Entry) -> Mapping[str, SiteGrant]:
+    return _grants(entry, are_sites=False)
+
+
+def parse_sites(entry: Entry) -> Mapping[str, SiteGrant]:
+    return _grants(entry, are_sites=True)
 
 
 def _grants(entry: Entry, *, are_sites: bool) -> Mapping[str, SiteGrant]:
@@ -65,6 +72,14 @@ def _grants(entry: Entry, *, are_sites: bool) -> Mapping[str, SiteGrant]:
             raise each.error(error)
         grants[each.key] = read_record(each, SiteGrant(), _GRANT_RULES, expected=f"Expected {each.key} to be a map")
     return grants
+
+
+def parse_streams(entry: Entry) -> tuple[SiteStream, ...]:
+    return _template(entry, are_buckets=False)
+
+
+def parse_buckets(entry: Entry) -> tuple[SiteStream, ...]:
+    return _template(entry, are_buckets=True)
 
 
 def _template(entry: Entry, *, are_buckets: bool) -> tuple[SiteStream, ...]:
@@ -109,20 +124,8 @@ def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
     return SiteStream(site, hub, origin)
 
 
-_GRANT_RULES: Final = table(
-    ("publish", "publish", _subjects), ("subscribe", "subscribe", _subjects), ("mirror", "mirror", _stream_names)
-)
-_RULES: Final = table(
-    ("account", "account", string),
-    ("ca_file", "ca_file", string),
-    ("publish", "grant.publish", _subjects),
-    ("subscribe", "grant.subscribe", _subjects),
-    ("mirror", "grant.mirror", _stream_names),
-    ("groups", "groups", partial(_grants, are_sites=False)),
-    ("sites", "sites", partial(_grants, are_sites=True)),
-    ("streams", "streams", partial(_template, are_buckets=False)),
-    ("buckets", "buckets", partial(_template, are_buckets=True)),
-)
+_GRANT_RULES: Final = derive_table(SiteGrant)
+_RULES: Final = derive_table(EdgeOptions)
 
 RULES_BY_BLOCK: Final = {EdgeOptions: _RULES}
 """The reference has a row for each key, with the docstring of its field."""

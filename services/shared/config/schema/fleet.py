@@ -5,13 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from ipaddress import ip_network
 from typing import Final, get_args
 from urllib.parse import urlsplit
 
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
+from services.shared.config.options.declarations import EdgeOptions
 from services.shared.config.options.node import (
     BackupGrant,
     ConsoleOptions,
@@ -25,7 +24,7 @@ from services.shared.config.options.tls import TlsOptions
 from services.shared.config.schema.rules import (
     Entry,
     as_map,
-    boolean,
+    derive_table,
     duration,
     expect_map,
     host_port,
@@ -59,7 +58,7 @@ def _listen(entry: Entry) -> Fields:
     return {"host": host or AccountServerOptions().host, "port": port}
 
 
-def _tls(entry: Entry) -> TlsOptions:
+def parse_account_server_tls(entry: Entry) -> TlsOptions:
     for key in as_map(entry.value):
         if key.lower() not in _TLS_KEYS:
             raise entry.error(f"account_server tls does not support {quote(key)}, only {', '.join(_TLS_KEYS)}")
@@ -71,40 +70,26 @@ def _tls(entry: Entry) -> TlsOptions:
     return tls
 
 
-_ACCOUNT_SERVER_RULES: Final = table(
-    ("listen", "*", _listen), ("read_only", "read_only", boolean), ("tls", "tls", _tls)
-)
+_ACCOUNT_SERVER_RULES: Final = derive_table(AccountServerOptions) | table(("listen", "*", _listen))
 
 
 def parse_fleet(entry: Entry) -> FleetOptions:
     return read_record(entry, FleetOptions(), _RULES, expected="Expected fleet to be a map")
 
 
-def _declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration, ...]:
-    from services.shared.config.schema.declarations import parse_declarations  # Lazy import: few nodes have any.
-
-    return parse_declarations(entry, are_buckets=are_buckets)
-
-
-def _edge(entry: Entry) -> EdgeOptions | None:
+def parse_edge_or_false(entry: Entry) -> EdgeOptions | None:
     from services.shared.config.schema.edge import parse_edge  # Lazy import: only a hub has it.
 
     return None if entry.value.data is False else parse_edge(entry)
 
 
-def _issuers(entry: Entry) -> object:
-    from services.shared.config.schema.issuers import parse_issuers  # Lazy import: few nodes have any.
-
-    return parse_issuers(entry)
-
-
-def _token(entry: Entry) -> str:
+def parse_token(entry: Entry) -> str:
     if not (token := string(entry)):
         raise entry.error(f"{entry.key.lower()} must not be empty")
     return token
 
 
-def _names(entry: Entry, *, of: str = "an account") -> frozenset[str]:
+def parse_names(entry: Entry, *, of: str = "an account") -> frozenset[str]:
     data = entry.value.data
     names = [element.data for element in data] if isinstance(data, list) else [data]
     if not all(isinstance(name, str) for name in names):
@@ -112,40 +97,44 @@ def _names(entry: Entry, *, of: str = "an account") -> frozenset[str]:
     return frozenset(map(str, names))
 
 
-def _size_or_automatic(entry: Entry) -> int:
+def parse_server_names(entry: Entry) -> frozenset[str]:
+    return parse_names(entry, of="a server")
+
+
+def parse_size_or_automatic(entry: Entry) -> int:
     size = integer(entry)
     if size < 0:
         raise entry.error(f"{entry.key} must be a size such as 2GB, or 0 for automatic, got {size}")
     return size
 
 
-def _threads_or_automatic(entry: Entry) -> int:
+def parse_threads_or_automatic(entry: Entry) -> int:
     count = integer(entry)
     if not 0 <= count <= ENGINE_THREADS_MAX:
         raise entry.error(f"{entry.key} must be 1 to {ENGINE_THREADS_MAX}, or 0 for automatic, got {count}")
     return count
 
 
-def _positive_duration(entry: Entry) -> int:
+def parse_positive_duration(entry: Entry) -> int:
     if (duration_ns := duration(entry)) <= 0:
         raise entry.error(f"{entry.key} must be a positive duration such as 250ms")
     return duration_ns
 
 
-def _positive_count(entry: Entry) -> int:
+def parse_positive_count(entry: Entry) -> int:
     if (count := integer(entry)) <= 0:
         raise entry.error(f"{entry.key} must be at least 1, got {count}")
     return count
 
 
-def _routers(entry: Entry) -> int:
+def parse_routers(entry: Entry) -> int:
     count = integer(entry)
     if not 1 <= count <= ROUTERS_MAX:
         raise entry.error(f"routers must be 1 to {ROUTERS_MAX}, got {count}")
     return count
 
 
-def _role_link(entry: Entry) -> RoleLinkOptions:
+def parse_role_link(entry: Entry) -> RoleLinkOptions:
     link = read_record(entry, RoleLinkOptions(), _LINK_RULES, expected="Expected role_link to be a map")
     if link.listen is not None and link.address is None:
         raise entry.error("role_link has listen but no address, which the other roles connect to")
@@ -154,7 +143,7 @@ def _role_link(entry: Entry) -> RoleLinkOptions:
     return link
 
 
-def _console(entry: Entry) -> ConsoleOptions:
+def parse_console(entry: Entry) -> ConsoleOptions:
     console = read_record(entry, ConsoleOptions(), _CONSOLE_RULES, expected="Expected console to be a map")
     if console.require_login and console.login is False:
         raise entry.error("the console cannot have require_login while its login is off")
@@ -167,40 +156,40 @@ def _console(entry: Entry) -> ConsoleOptions:
     return console
 
 
-def _networks(entry: Entry) -> tuple[str, ...]:
+def parse_networks(entry: Entry) -> tuple[str, ...]:
     try:
-        return tuple(sorted(str(ip_network(text, strict=False)) for text in _names(entry, of="a network")))
+        return tuple(sorted(str(ip_network(text, strict=False)) for text in parse_names(entry, of="a network")))
     except ValueError:
         raise entry.error(f'{entry.key} must hold addresses or networks, such as "10.0.0.5" or "10.0.0.0/8"') from None
 
 
-def _console_server(entry: Entry) -> str:
+def parse_console_server(entry: Entry) -> str:
     if "@" in (url := string(entry)):
         raise entry.error("the console's server must have no credentials, because each user logs in with their own")
     return url
 
 
-def _otlp(entry: Entry) -> OtlpOptions:
+def parse_otlp(entry: Entry) -> OtlpOptions:
     block = expect_map(entry.value, "Expected otlp to be a map")
     if "endpoint" not in map(str.lower, block):
         raise entry.error("otlp needs an endpoint")
     return apply_fields(OtlpOptions(), read_block(block, _OTLP_RULES, entry.context))
 
 
-def _otlp_endpoint(entry: Entry) -> str:
+def parse_otlp_endpoint(entry: Entry) -> str:
     if not re.fullmatch(r"https?://[\w.:\[\]-]+(/[!-~]*)?", url := string(entry), re.ASCII):
         raise entry.error('the otlp endpoint must be a URL without credentials, such as "http://collector:4318"')
     return url
 
 
-def _percentage(entry: Entry) -> int:
+def parse_percentage(entry: Entry) -> int:
     digits = str(entry.value.data).removesuffix("%")
     if not re.fullmatch("[0-9]{1,3}", digits) or not 1 <= int(digits) <= 100:
         raise entry.error(f"{entry.key} must be a percentage from 1 to 100")
     return int(digits)
 
 
-def _http_headers(entry: Entry) -> Mapping[str, str]:
+def parse_http_headers(entry: Entry) -> Mapping[str, str]:
     data = entry.value.data
     headers = {name: value.data for name, value in data.items()} if isinstance(data, dict) else {"": None}
     for name, text in headers.items():
@@ -209,19 +198,19 @@ def _http_headers(entry: Entry) -> Mapping[str, str]:
     return {name: str(text).strip() for name, text in headers.items()}
 
 
-def _log_format(entry: Entry) -> str:
+def parse_log_format(entry: Entry) -> str:
     if (name := string(entry)) not in ("text", "json"):
         raise entry.error(f"log_format must be text or json, got {quote(name)}")
     return name
 
 
-def _backup_grant(entry: Entry) -> str:
+def parse_backup_grant(entry: Entry) -> str:
     if entry.value.data not in get_args(BackupGrant):
         raise entry.error("backup_grant must be none, read or restore")
     return string(entry)
 
 
-def _link_address(entry: Entry) -> LinkAddress:
+def parse_link_address(entry: Entry) -> LinkAddress:
     text = string(entry)
     if text.startswith("unix:"):
         path = text.removeprefix("unix:")
@@ -235,65 +224,17 @@ def _link_address(entry: Entry) -> LinkAddress:
     raise entry.error(f'{entry.key} must be "host:port" or "unix:PATH", got {quote(text)}')
 
 
-def _link_token(entry: Entry) -> str:
+def parse_link_token(entry: Entry) -> str:
     token = string(entry)
     if len(token) < TOKEN_CHARS_MIN:
         raise entry.error(f"the role_link token needs at least {TOKEN_CHARS_MIN} characters")
     return token
 
 
-_LINK_RULES: Final = table(
-    ("address", "address", _link_address),
-    ("listen", "listen", _link_address),
-    ("token", "token", _link_token),
-)
-_CONSOLE_RULES: Final = table(
-    ("login", "login", boolean),
-    ("server", "server", _console_server),
-    ("trusted_proxies", "trusted_proxies", _networks),
-    ("require_login", "require_login", boolean),
-    ("scrapers", "scrapers", _networks),
-    ("scrape_token", "scrape_token", _token),
-    ("ca_file", "ca_file", string),
-)
-_OTLP_RULES: Final = table(
-    ("endpoint", "endpoint", _otlp_endpoint),
-    ("sampling", "sampling", _percentage),
-    ("headers", "headers", _http_headers),
-    ("ca_file", "ca_file", string),
-)
-_RULES: Final = table(
-    ("routers", "routers", _routers),
-    ("pending_bytes_max", "pending_bytes_max", _size_or_automatic),
-    ("index_cache_bytes", "index_cache_bytes", _size_or_automatic),
-    ("engine_threads", "engine_threads", _threads_or_automatic),
-    ("stream_workers", "stream_workers", _threads_or_automatic),
-    ("long_step", "long_step_ns", _positive_duration),
-    ("data_dir", "data_dir", string),
-    ("client_token", "client_token", _token),
-    ("issuers", "issuers", _issuers),
-    ("auto_finalize", "auto_finalize", boolean),
-    ("stream_sync_intervals", "stream_sync_intervals", boolean),
-    ("local_reads", "local_reads", boolean),
-    ("reload_certificates", "reload_certificates", boolean),
-    ("monitor_hub", "monitor_hub", boolean),
-    ("restrict_reads", "restrict_reads", _names),
-    ("stamp_publishers", "stamp_publishers", _names),
-    ("expected_leafnodes", "expected_leafnodes", partial(_names, of="a server")),
-    ("metrics_objects_max", "metrics_objects_max", _positive_count),
-    ("otlp", "otlp", _otlp),
-    ("backup_grant", "backup_grant", _backup_grant),
-    ("backup_interval", "backup_interval_ns", _positive_duration),
-    ("console", "console", _console),
-    ("trust_local_programs", "trust_local_programs", boolean),
-    ("log_format", "log_format", _log_format),
-    ("role_link", "role_link", _role_link),
-    ("account_server", "account_server", parse_account_server),
-    ("streams", "streams", partial(_declarations, are_buckets=False)),
-    ("buckets", "buckets", partial(_declarations, are_buckets=True)),
-    ("edge", "edge", _edge),
-    ("template_file", "template_file", string),
-)
+_LINK_RULES: Final = derive_table(RoleLinkOptions)
+_CONSOLE_RULES: Final = derive_table(ConsoleOptions)
+_OTLP_RULES: Final = derive_table(OtlpOptions)
+_RULES: Final = derive_table(FleetOptions)
 
 RULES_BY_BLOCK: Final = {
     FleetOptions: _RULES,

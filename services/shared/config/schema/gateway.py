@@ -6,22 +6,19 @@ from typing import Final
 
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.cluster import GatewayOptions, RemoteGatewayOptions
-from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
+from services.shared.config.schema.links import UrlRules, refuse_client_logins
 from services.shared.config.schema.rules import (
     Entry,
     as_map,
     authorization_timeout,
-    boolean,
-    duration,
+    derive_table,
     expect_list,
     expect_map,
-    integer,
     listen,
     read_block,
     read_record,
     string,
     table,
-    write_timeout,
 )
 from services.shared.config.syntax.values import Value
 from services.shared.config.urls import parse_gateway_url, redact_url
@@ -31,7 +28,7 @@ def parse_gateway(entry: Entry) -> GatewayOptions:
     return read_record(entry, GatewayOptions(), _RULES, expected="Expected gateway to be a map")
 
 
-def _name(entry: Entry) -> str:
+def parse_name(entry: Entry) -> str:
     name = string(entry)
     if " " in name:
         raise entry.error("gateway name cannot contain spaces")
@@ -43,7 +40,7 @@ def _authorization(entry: Entry) -> Fields:
     return read_block(as_map(entry.value), _AUTHORIZATION_RULES, entry.context)
 
 
-def _gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
+def parse_gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
     remotes = []
     for element in expect_list(entry.value, "Expected gateways field to be an array"):
         with entry.context.diagnostics.collecting():
@@ -56,30 +53,16 @@ def _remote(entry: Entry, element: Value) -> RemoteGatewayOptions:
     return apply_fields(RemoteGatewayOptions(), fields)
 
 
+def parse_urls(entry: Entry) -> tuple[str, ...]:
+    return _URLS.many(entry)
+
+
 _URLS: Final = UrlRules("gateway", parse_gateway_url, redact_url)
-_RULES: Final = table(
-    ("name", "name", _name),
+_RULES: Final = derive_table(GatewayOptions) | table(
     ("listen", "*", listen),
-    ("host net", "host", string),
-    ("port", "port", integer),
-    ("advertise", "advertise", string),
     ("authorization", "*", _authorization),
-    ("connect_retries", "connect_retries", connect_retries),
-    ("connect_backoff", "connect_backoff", boolean),
-    ("ping_interval", "ping_interval_ns", duration),
-    ("ping_max", "ping_max", integer),
-    ("write_deadline", "write_deadline_ns", duration),
-    ("write_timeout", "write_timeout", write_timeout),
-    ("reject_unknown reject_unknown_cluster", "reject_unknown", boolean),
-    ("gateways", "gateways", _gateways),
-    ("tls", "tls", tls_between_servers),
 )
-_REMOTE_RULES: Final = table(
-    ("name", "name", string),
-    ("url", "urls", _URLS.one),
-    ("urls", "urls", _URLS.many),
-    ("tls", "tls", tls_between_servers),
-)
+_REMOTE_RULES: Final = derive_table(RemoteGatewayOptions) | table(("url", "urls", _URLS.one))
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),

@@ -18,13 +18,13 @@ from services.shared.config.options.issuers import (
 from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
     Entry,
+    derive_table,
     duration,
     expect_list,
     expect_map,
     read_record,
     string,
     string_or_list,
-    table,
 )
 from services.shared.config.syntax.values import Value
 from services.shared.config.units import SECOND
@@ -76,38 +76,38 @@ def _check_discovery_url(url: str, entry: Entry) -> None:
         raise entry.error("an issuer's URL has no query and no fragment")
 
 
-def _https_url(entry: Entry) -> str:
+def parse_https_url(entry: Entry) -> str:
     if not _HTTPS_URL.fullmatch(url := string(entry)):
         raise entry.error(f'{entry.key} must be an HTTPS URL without credentials, such as "https://id.example.com"')
     return url
 
 
-def _issuer_name(entry: Entry) -> str:
-    if not (name := _text(entry)).isprintable():
+def parse_issuer_name(entry: Entry) -> str:
+    if not (name := parse_text(entry)).isprintable():
         raise entry.error("issuer must have only printable characters")
     return name
 
 
-def _text(entry: Entry) -> str:
+def parse_text(entry: Entry) -> str:
     if not (text := string(entry)):
         raise entry.error(f"{entry.key} must not be empty")
     return text
 
 
-def _texts(entry: Entry) -> tuple[str, ...]:
+def parse_texts(entry: Entry) -> tuple[str, ...]:
     texts = string_or_list(entry, what=entry.key)
     if not texts or not all(texts):
         raise entry.error(f"{entry.key} must not be empty")
     return texts
 
 
-def _refresh(entry: Entry) -> int:
+def parse_refresh(entry: Entry) -> int:
     if (refresh_ns := duration(entry)) < SECOND:
         raise entry.error('keys_refresh must be a duration of at least a second, such as "5m"')
     return refresh_ns
 
 
-def _rules(entry: Entry) -> tuple[IssuerRule, ...]:
+def parse_rules(entry: Entry) -> tuple[IssuerRule, ...]:
     return tuple(map(_rule, _elements(entry)))
 
 
@@ -134,7 +134,7 @@ def _conditions(value: Value, path: ClaimPath) -> Iterator[ClaimCondition]:
         yield ClaimCondition((*path, name), values)
 
 
-def _permissions(entry: Entry) -> Permissions:
+def parse_rule_permissions(entry: Entry) -> Permissions:
     permissions = parse_permissions(entry)
     for side in filter(None, (permissions.publish, permissions.subscribe)):
         for subject in (*(side.allow or ()), *side.deny):
@@ -147,21 +147,13 @@ def _permissions(entry: Entry) -> Permissions:
     return permissions
 
 
-_RULE_RULES: Final = table(
-    ("claims", "conditions", lambda entry: tuple(_conditions(entry.value, ()))),
-    ("account", "account", _text),
-    ("permissions", "permissions", _permissions),
-    ("allowed_connection_types", "connection_types", _texts),
-)
-_ISSUER_RULES: Final = table(
-    ("issuer", "url", _issuer_name),
-    ("audience", "audiences", _texts),
-    ("user_claim", "user_claim", lambda entry: parse_claim_path(_text(entry))),
-    ("token_type", "token_type", _text),
-    ("keys_file", "keys.file", _text),
-    ("keys_url", "keys.url", _https_url),
-    ("keys_refresh", "keys.refresh_ns", _refresh),
-    ("ca_file", "keys.ca_file", _text),
-    ("bearer_token_file", "keys.bearer_token_file", _text),
-    ("rules", "rules", _rules),
-)
+def parse_claims(entry: Entry) -> tuple[ClaimCondition, ...]:
+    return tuple(_conditions(entry.value, ()))
+
+
+def parse_user_claim(entry: Entry) -> ClaimPath:
+    return parse_claim_path(parse_text(entry))
+
+
+_RULE_RULES: Final = derive_table(IssuerRule)
+_ISSUER_RULES: Final = derive_table(IssuerOptions)

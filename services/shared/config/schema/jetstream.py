@@ -16,10 +16,10 @@ from services.shared.config.schema.rules import (
     Entry,
     as_map,
     boolean,
+    derive_table,
     duration,
     format_value,
     go_type,
-    integer,
     read_block,
     read_record,
     store_dir,
@@ -92,27 +92,27 @@ def _switch(entry: Entry) -> bool | None:
             raise entry.error(f"Expected map, bool or string to define JetStream, got {go_type(other)}")
 
 
-def _memory_size(entry: Entry) -> int:
+def parse_memory_size(entry: Entry) -> int:
     return parse_size(entry, "max_mem_store")
 
 
-def _file_size(entry: Entry) -> int:
+def parse_file_size(entry: Entry) -> int:
     return parse_size(entry, "max_file_store")
 
 
-def _catchup_size(entry: Entry) -> int:
+def parse_catchup_size(entry: Entry) -> int:
     size = parse_size(entry, "max_outstanding_catchup")
     if size < 0:
         raise entry.error("jetstream max catchup cannot be negative")
     return min(size, (1 << 63) - 1)
 
 
-def _buffered_size(entry: Entry) -> int:
+def parse_buffered_size(entry: Entry) -> int:
     return max(0, parse_size(entry, "max_buffered_size"))
 
 
-def _buffered_messages(entry: Entry) -> int:
-    return max(0, _account_size(entry))
+def parse_buffered_messages(entry: Entry) -> int:
+    return max(0, parse_whole_size(entry))
 
 
 def parse_size(entry: Entry, name: str) -> int:
@@ -132,15 +132,19 @@ def parse_size(entry: Entry, name: str) -> int:
     return int(number) * int(_UNITS[unit])
 
 
-def _account_size(entry: Entry) -> int:
+def parse_whole_size(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, int) and not isinstance(data, bool):
         return data
     raise entry.error(f"Expected a parseable size for {quote(entry.key)}, got {format_value(data)}")
 
 
-def _request_queue_limit(entry: Entry) -> int:
-    return max(0, _account_size(entry)) or JetStreamOptions().request_queue_limit
+def parse_request_queue_limit(entry: Entry) -> int:
+    return max(0, parse_whole_size(entry)) or JetStreamOptions().request_queue_limit
+
+
+def parse_info_queue_limit(entry: Entry) -> int:
+    return max(0, parse_whole_size(entry))
 
 
 def _meta_compact(entry: Entry) -> int:
@@ -167,76 +171,41 @@ def _is_owner_traffic(entry: Entry) -> bool:
     return data == "owner"
 
 
-def _sync_interval(entry: Entry) -> int:
+def parse_sync_interval(entry: Entry) -> int:
     if isinstance(entry.value.data, str) and entry.value.data.lower() == _ALWAYS:
         return 0
     return duration(entry)
 
 
-def _cipher(entry: Entry) -> str:
+def parse_cipher(entry: Entry) -> str:
     name = string(entry)
     if name.lower() not in _CIPHERS:
         raise entry.error(f"Unknown cipher type: {quote(name)}")
     return _CIPHERS[name.lower()]
 
 
-def _unique_tag(entry: Entry) -> str:
+def parse_unique_tag(entry: Entry) -> str:
     return string(entry).strip().lower()
 
 
-def _batch_limits(entry: Entry) -> BatchLimits:
+def parse_batch_limits(entry: Entry) -> BatchLimits:
     return read_record(entry, BatchLimits(), _BATCH_RULES, expected="Expected a map to define batch limits")
 
 
-def _limits(entry: Entry) -> JetStreamLimits:
+def parse_limits(entry: Entry) -> JetStreamLimits:
     return read_record(entry, JetStreamLimits(), _LIMIT_RULES, expected="Expected a map to define JetStreamLimits")
 
 
-_RULES: Final = table(
+_RULES: Final = derive_table(JetStreamOptions) | table(
     ("enabled enable", "enabled", boolean),
     ("store_dir store storedir", "store_dir", store_dir),
-    ("max_memory_store max_mem_store max_mem", "max_memory_bytes", _memory_size),
-    ("max_file_store max_file", "max_file_bytes", _file_size),
     ("extension_hint", "extension_hint", lambda entry: string(entry).lower()),
-    ("domain", "domain", string),
-    ("strict", "strict", boolean),
-    ("unique_tag", "unique_tag", _unique_tag),
-    ("sync sync_interval", "sync_interval_ns", _sync_interval),
-    ("max_outstanding_catchup", "max_catchup_bytes", _catchup_size),
-    ("max_buffered_size", "max_buffered_bytes", _buffered_size),
-    ("max_buffered_msgs", "max_buffered_messages", _buffered_messages),
-    ("key ek encryption_key", "encryption_key", string),
-    ("prev_key prev_ek prev_encryption_key", "previous_encryption_key", string),
-    ("request_queue_limit", "request_queue_limit", _request_queue_limit),
-    ("info_queue_limit", "info_queue_limit", lambda entry: max(0, _account_size(entry))),
     ("meta_compact meta_compact_size", "*", ignored(_meta_compact, _AUTO_COMPACTED)),
     ("meta_compact_sync", "*", ignored(boolean, _AUTO_COMPACTED)),
     ("max_concurrent_io", "*", ignored(_concurrent_io, "stream I/O runs on one thread")),
-    ("cipher", "cipher", _cipher),
-    ("limits", "limits", _limits),
 )
-_LIMIT_RULES: Final = table(
-    ("max_ack_pending", "max_ack_pending", integer),
-    ("max_ha_assets", "max_ha_assets", integer),
-    ("max_request_batch", "max_request_batch", integer),
-    ("batch", "batch", _batch_limits),
-    ("duplicate_window", "duplicate_window_ns", duration),
-    ("default_max_consumers", "default_max_consumers", integer),
-)
-_BATCH_RULES: Final = table(
-    ("max_inflight_per_stream", "max_inflight_per_stream", integer),
-    ("max_inflight_total", "max_inflight_total", integer),
-    ("max_msgs", "max_msgs", integer),
-    ("timeout", "timeout_ns", duration),
-)
-_ACCOUNT_RULES: Final = table(
-    ("max_memory max_mem mem memory", "max_memory_bytes", _account_size),
-    ("max_store max_file max_disk store disk", "max_file_bytes", _account_size),
-    ("cluster_traffic", "*", ignored(_is_owner_traffic, "all Raft groups share the system account's route")),
-    ("max_streams streams", "max_streams", integer),
-    ("max_consumers consumers", "max_consumers", integer),
-    ("max_ack_pending", "max_ack_pending", integer),
-    ("max_bytes_required max_stream_bytes max_bytes", "max_bytes_required", boolean),
-    ("mem_max_stream_bytes memory_max_stream_bytes", "memory_max_stream_bytes", _account_size),
-    ("disk_max_stream_bytes store_max_stream_bytes", "file_max_stream_bytes", _account_size),
+_LIMIT_RULES: Final = derive_table(JetStreamLimits)
+_BATCH_RULES: Final = derive_table(BatchLimits)
+_ACCOUNT_RULES: Final = derive_table(AccountJetStream) | table(
+    ("cluster_traffic", "*", ignored(_is_owner_traffic, "all Raft groups share the system account's route"))
 )

@@ -19,15 +19,14 @@ from services.shared.config.options.leafnodes import (
     RemoteOptions,
     RemoteProxyOptions,
 )
-from services.shared.config.options.tls import TlsOptions
 from services.shared.config.schema.links import UrlRules
-from services.shared.config.schema.permissions import parse_subjects
 from services.shared.config.schema.rules import (
     GLOBAL_ACCOUNT,
     Entry,
     SchemaContext,
     as_map,
     boolean,
+    derive_table,
     duration,
     expect_list,
     expect_map,
@@ -40,7 +39,6 @@ from services.shared.config.schema.rules import (
     read_record,
     string,
     table,
-    write_timeout,
 )
 from services.shared.config.schema.unsupported import reject_unknown
 from services.shared.config.syntax.values import Value
@@ -110,7 +108,7 @@ def _users(entry: Entry) -> tuple[LeafUserOptions, ...]:
     return tuple(users.values())
 
 
-def _min_version(entry: Entry) -> str:
+def parse_min_version(entry: Entry) -> str:
     text = string(entry)
     found = _VERSION.fullmatch(text)
     if found is None:
@@ -120,7 +118,7 @@ def _min_version(entry: Entry) -> str:
     return text
 
 
-def _remotes(entry: Entry) -> tuple[RemoteOptions, ...]:
+def parse_remotes(entry: Entry) -> tuple[RemoteOptions, ...]:
     remotes = []
     for element in expect_list(entry.value, "Expected remotes field to be an array"):
         with entry.context.diagnostics.collecting():
@@ -155,7 +153,7 @@ def _check_tunnel(remote: RemoteOptions, *, at: Value) -> None:
             )
 
 
-def _migrate_delay(entry: Entry) -> int | None:
+def parse_migrate_delay(entry: Entry) -> int | None:
     data = entry.value.data
     if isinstance(data, bool):
         return 0 if data else None
@@ -165,7 +163,7 @@ def _migrate_delay(entry: Entry) -> int | None:
     return apply_fields(RemoteOptions(migrate_leaders_after_ns=0), fields).migrate_leaders_after_ns
 
 
-def _proxy(entry: Entry) -> RemoteProxyOptions:
+def parse_proxy(entry: Entry) -> RemoteProxyOptions:
     block = expect_map(entry.value, "Expected proxy to be a map")
     fields = read_block(block, _PROXY_RULES, entry.context, unknown=partial(reject_unknown, "remote proxy"))
     proxy = apply_fields(RemoteProxyOptions(), fields)
@@ -189,19 +187,13 @@ def _proxy(entry: Entry) -> RemoteProxyOptions:
     return proxy
 
 
-def _compression(entry: Entry) -> CompressionOptions:
+def parse_leaf_compression(entry: Entry) -> CompressionOptions:
     from services.shared.config.schema.compression import parse_compression
 
     return parse_compression(entry, default="s2_auto", on="s2_auto")
 
 
-def _tls(entry: Entry) -> TlsOptions:
-    from services.shared.config.schema.tls import parse_tls
-
-    return parse_tls(entry)
-
-
-def _proxy_timeout(entry: Entry) -> int:
+def parse_proxy_timeout(entry: Entry) -> int:
     if not isinstance(entry.value.data, str):
         diagnostics, message = entry.context.diagnostics, "proxy timeout should be converted to a duration"
         diagnostics.warn("proxy timeout", message, at=entry.value.at)
@@ -209,7 +201,7 @@ def _proxy_timeout(entry: Entry) -> int:
     return duration(entry)
 
 
-def _urls(entry: Entry) -> tuple[str, ...]:
+def parse_urls(entry: Entry) -> tuple[str, ...]:
     urls = UrlRules("leafnode", parse_leaf_url, redact_url)
     if isinstance(entry.value.data, str):
         return urls.one(entry)
@@ -220,7 +212,7 @@ def _urls(entry: Entry) -> tuple[str, ...]:
     return urls.many(entry)
 
 
-def _seed(entry: Entry) -> str:
+def parse_seed(entry: Entry) -> str:
     from services.shared.identity.nkeys import KeyKind, decode_seed
 
     seed = string(entry)
@@ -231,30 +223,15 @@ def _seed(entry: Entry) -> str:
     return seed
 
 
-def _path(entry: Entry) -> str:
+def parse_path(entry: Entry) -> str:
     import os.path
 
     return os.path.expandvars(os.path.expanduser(string(entry)))
 
 
-_RULES: Final = table(
+_RULES: Final = derive_table(LeafnodesOptions) | table(
     ("listen", "*", listen),
-    ("host net", "host", string),
-    ("port", "port", integer),
-    ("advertise leafnode_advertise", "advertise", string),
-    ("no_advertise", "no_advertise", boolean),
     ("authorization authentication", "*", _authorization),
-    ("min_version minimum_version", "min_version", _min_version),
-    ("isolate_leafnode_interest isolate", "isolate", boolean),
-    ("reconnect reconnect_delay reconnect_interval", "reconnect_ns", duration),
-    ("dial_timeout", "dial_timeout_ns", duration),
-    ("ping_interval", "ping_interval_ns", duration),
-    ("ping_max", "ping_max", integer),
-    ("write_deadline", "write_deadline_ns", duration),
-    ("write_timeout", "write_timeout", write_timeout),
-    ("compression", "compression", _compression),
-    ("tls", "tls", _tls),
-    ("remotes", "remotes", _remotes),
 )
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
@@ -265,37 +242,6 @@ _AUTHORIZATION_RULES: Final = table(
     ("users", "users", _users),
     ("proxy_required", "proxy_required", boolean),
 )
-_USER_RULES: Final = table(
-    ("user username", "user", string),
-    ("password pass", "password", string),
-    ("account", "account", string),
-    ("proxy_required", "proxy_required", boolean),
-)
-_REMOTE_RULES: Final = table(
-    ("url urls", "urls", _urls),
-    ("account local", "account", string),
-    ("credentials creds", "credentials", _path),
-    ("nkey seed", "nkey_seed", _seed),
-    ("hub", "hub", boolean),
-    ("deny_imports deny_import", "deny_imports", parse_subjects),
-    ("deny_exports deny_export", "deny_exports", parse_subjects),
-    ("no_randomize dont_randomize", "no_randomize", boolean),
-    ("first_info_timeout", "first_info_timeout_ns", duration),
-    ("dial_timeout", "dial_timeout_ns", duration),
-    ("jetstream_cluster_migrate js_cluster_migrate", "migrate_leaders_after_ns", _migrate_delay),
-    ("disabled", "disabled", boolean),
-    ("isolate_leafnode_interest isolate", "isolate", boolean),
-    ("request_isolation", "request_isolation", boolean),
-    ("ignore_discovered_servers", "ignore_discovered_servers", boolean),
-    ("compression", "compression", _compression),
-    ("tls", "tls", _tls),
-    ("ws_compression ws_compress websocket_compress websocket_compression", "ws_compression", boolean),
-    ("ws_no_masking websocket_no_masking", "ws_no_masking", boolean),
-    ("proxy", "proxy", _proxy),
-)
-_PROXY_RULES: Final = table(
-    ("url", "url", string),
-    ("username", "username", string),
-    ("password", "password", string),
-    ("timeout", "timeout_ns", _proxy_timeout),
-)
+_USER_RULES: Final = derive_table(LeafUserOptions)
+_REMOTE_RULES: Final = derive_table(RemoteOptions)
+_PROXY_RULES: Final = derive_table(RemoteProxyOptions)

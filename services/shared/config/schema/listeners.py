@@ -13,7 +13,7 @@ from services.shared.config.schema.rules import (
     Entry,
     as_map,
     authorization_timeout,
-    boolean,
+    derive_table,
     duration,
     go_type,
     integer,
@@ -24,7 +24,6 @@ from services.shared.config.schema.rules import (
     string_or_list,
     table,
 )
-from services.shared.config.schema.tls import parse_tls
 from services.shared.config.units import DurationError, parse_duration_ns, seconds_to_ns
 
 _PACKET_IDS: Final = 65_535
@@ -58,11 +57,11 @@ def parse_websocket(entry: Entry) -> WebsocketOptions:
     return read_record(entry, WebsocketOptions(), _RULES, expected="Expected websocket to be a map")
 
 
-def _allowed_origins(entry: Entry) -> tuple[str, ...]:
+def parse_allowed_origins(entry: Entry) -> tuple[str, ...]:
     return string_or_list(entry, what="allowed origins")
 
 
-def _handshake_timeout(entry: Entry) -> int:
+def parse_handshake_timeout(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, int) and not isinstance(data, bool):
         return seconds_to_ns(data)
@@ -74,7 +73,7 @@ def _handshake_timeout(entry: Entry) -> int:
         raise entry.error(str(error)) from None
 
 
-def _headers(entry: Entry) -> dict[str, object]:
+def parse_headers(entry: Entry) -> dict[str, str]:
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"error parsing headers: unsupported type {go_type(entry.value.data)}")
     headers: dict[str, str] = {}
@@ -82,29 +81,12 @@ def _headers(entry: Entry) -> dict[str, object]:
         if not isinstance(value.data, str):
             raise OptionError(f"error parsing header key {key}: unsupported type {go_type(value.data)}", at=value.at)
         headers[key] = value.data
-    return {"headers": headers}
+    return headers
 
 
-_RULES: Final = table(
+_RULES: Final = derive_table(WebsocketOptions) | table(
     ("listen", "*", listen),
-    ("host net", "host", listen_host),
-    ("port", "port", integer),
-    ("advertise", "advertise", string),
-    ("no_tls", "no_tls", boolean),
-    ("tls", "tls", parse_tls),
-    ("same_origin", "same_origin", boolean),
-    ("allowed_origins allowed_origin allow_origins allow_origin origins origin", "allowed_origins", _allowed_origins),
-    ("compression compress", "compression", boolean),
-    ("handshake_timeout", "handshake_timeout_ns", _handshake_timeout),
-    ("no_auth_user", "no_auth_user", string),
-    ("jwt_cookie", "jwt_cookie", string),
-    ("user_cookie", "user_cookie", string),
-    ("pass_cookie", "pass_cookie", string),
-    ("token_cookie", "token_cookie", string),
     ("authorization authentication", "*", authorization),
-    ("headers", "*", _headers),
-    ("proxy_protocol", "proxy_protocol", boolean),
-    ("ping_interval", "ping_interval_ns", duration),
 )
 
 
@@ -113,21 +95,21 @@ def parse_mqtt(entry: Entry) -> MqttOptions:
     return read_record(entry, MqttOptions(), _MQTT_RULES, expected="Expected mqtt to be a map")
 
 
-def _max_ack_pending(entry: Entry) -> int:
+def parse_max_ack_pending(entry: Entry) -> int:
     if not 0 <= (count := integer(entry)) <= _PACKET_IDS:
         raise entry.error(f"invalid value {count}, should in [0..{_PACKET_IDS}] range")
     return count
 
 
-def _ack_wait(entry: Entry) -> int:
+def parse_ack_wait(entry: Entry) -> int:
     return duration(Entry("ack_wait", entry.value, entry.context))
 
 
-def _js_api_timeout(entry: Entry) -> int:
+def parse_js_api_timeout(entry: Entry) -> int:
     return duration(Entry("js_api_timeout", entry.value, entry.context))
 
 
-def _inactive_threshold(entry: Entry) -> int:
+def parse_inactive_threshold(entry: Entry) -> int:
     return duration(Entry("consumer_inactive_threshold", entry.value, entry.context))
 
 
@@ -137,21 +119,8 @@ def _consumer_replicas(entry: Entry) -> Fields:
     return {}
 
 
-_MQTT_RULES: Final = table(
+_MQTT_RULES: Final = derive_table(MqttOptions) | table(
     ("listen", "*", listen),
-    ("host net", "host", listen_host),
-    ("port", "port", integer),
-    ("tls", "tls", parse_tls),
     ("authorization authentication", "*", authorization),
-    ("no_auth_user", "no_auth_user", string),
-    ("ack_wait ackwait", "ack_wait_ns", _ack_wait),
-    ("js_api_timeout api_timeout", "js_api_timeout_ns", _js_api_timeout),
-    ("max_ack_pending max_pending max_inflight", "max_ack_pending", _max_ack_pending),
-    ("js_domain", "js_domain", string),
-    ("stream_replicas", "stream_replicas", integer),
     ("consumer_replicas", "*", _consumer_replicas),
-    ("consumer_memory_storage", "consumer_memory_storage", boolean),
-    ("consumer_inactive_threshold consumer_auto_cleanup", "consumer_inactive_threshold_ns", _inactive_threshold),
-    ("reject_qos2_publish", "reject_qos2_publish", boolean),
-    ("downgrade_qos2_subscribe", "downgrade_qos2_subscribe", boolean),
 )

@@ -7,7 +7,16 @@ from urllib.parse import urlsplit
 
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions
-from services.shared.config.schema.rules import Entry, as_string, boolean, go_type, read_block, string, table
+from services.shared.config.schema.rules import (
+    Entry,
+    as_string,
+    boolean,
+    derive_table,
+    go_type,
+    read_block,
+    string,
+    table,
+)
 from services.shared.config.units import SECOND, DurationError, parse_duration_ns, seconds_to_ns
 from services.shared.wire.quote import quote
 
@@ -46,14 +55,14 @@ def parse_ocsp_peer(entry: Entry) -> OcspPeerOptions | None:
     return apply_fields(OcspPeerOptions(), fields) if fields.pop("verify", False) else None
 
 
-def _mode(entry: Entry) -> str:
+def parse_mode(entry: Entry) -> str:
     mode = string(entry).lower()
     if mode not in _MODES:
         raise entry.error(f"error parsing ocsp config: unsupported ocsp mode {quote(mode)}: use {', '.join(_MODES)}")
     return mode
 
 
-def _urls(entry: Entry) -> tuple[str, ...]:
+def parse_urls(entry: Entry) -> tuple[str, ...]:
     values = entry.value.data if isinstance(entry.value.data, list) else [entry.value]
     urls = tuple(as_string(value) for value in values)
     for url in urls:
@@ -70,14 +79,14 @@ def _is_http_url(url: str) -> bool:
         return False
 
 
-def _cache_type(entry: Entry) -> str:
+def parse_cache_type(entry: Entry) -> str:
     kind = string(entry)
     if kind.lower() not in _CACHE_TYPES:
         raise entry.error(f"error parsing OCSP peer cache config, unknown type [{kind}]")
     return kind.lower()
 
 
-def _directory(entry: Entry) -> str:
+def parse_directory(entry: Entry) -> str:
     return string(entry) or OcspCacheOptions().directory
 
 
@@ -91,47 +100,32 @@ def _duration_ns(entry: Entry) -> int:
         raise entry.error(f"error parsing tls peer config, conversion error: {error}") from None
 
 
-def _staple_clock_skew(entry: Entry) -> int:
+def parse_staple_clock_skew(entry: Entry) -> int:
     skew_ns = _duration_ns(entry)
     if not 0 <= skew_ns <= _STAPLE_SKEW_NS_MAX:
         raise entry.error('error parsing ocsp allowed_clockskew: it must be between 0 and "5m"')
     return skew_ns
 
 
-def _save_interval(entry: Entry) -> int:
+def parse_save_interval(entry: Entry) -> int:
     return max(_duration_ns(entry), SECOND)
 
 
 # As in nats-server, a negative duration selects the default, and so does a timeout of zero.
 
 
-def _timeout(entry: Entry) -> int:
+def parse_timeout(entry: Entry) -> int:
     return duration_ns if (duration_ns := _duration_ns(entry)) > 0 else OcspPeerOptions().timeout_ns
 
 
-def _clock_skew(entry: Entry) -> int:
+def parse_clock_skew(entry: Entry) -> int:
     return duration_ns if (duration_ns := _duration_ns(entry)) >= 0 else OcspPeerOptions().clock_skew_ns
 
 
-def _default_ttl(entry: Entry) -> int:
+def parse_default_ttl(entry: Entry) -> int:
     return duration_ns if (duration_ns := _duration_ns(entry)) >= 0 else OcspPeerOptions().default_ttl_ns
 
 
-_STAPLING_RULES: Final = table(
-    ("mode", "mode", _mode), ("url urls", "urls", _urls), ("allowed_clockskew", "clock_skew_ns", _staple_clock_skew)
-)
-_CACHE_RULES: Final = table(
-    ("type", "kind", _cache_type),
-    ("local_store", "directory", _directory),
-    ("preserve_revoked", "preserve_revoked", boolean),
-    ("save_interval", "save_interval_ns", _save_interval),
-)
-_PEER_RULES: Final = table(
-    ("verify", "verify", boolean),
-    ("ca_timeout", "timeout_ns", _timeout),
-    ("allowed_clockskew", "clock_skew_ns", _clock_skew),
-    ("cache_ttl_when_next_update_unset", "default_ttl_ns", _default_ttl),
-    ("warn_only", "warn_only", boolean),
-    ("unknown_is_good", "unknown_is_good", boolean),
-    ("allow_when_ca_unreachable", "allow_when_ca_unreachable", boolean),
-)
+_STAPLING_RULES: Final = derive_table(OcspOptions)
+_CACHE_RULES: Final = derive_table(OcspCacheOptions)
+_PEER_RULES: Final = derive_table(OcspPeerOptions) | table(("verify", "verify", boolean))

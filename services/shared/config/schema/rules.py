@@ -1,19 +1,23 @@
 """Table-driven conversion of config blocks.
 
-Each block has a table that maps option names to rules. `read_block` applies them in file order and continues after an
-error, so that one pass reports every problem. A rule whose field is `*` sets several fields.
+Each block has a table that maps option names to rules. `derive_table` builds it from the declarations of a record, and
+`table` has the keys that do not set exactly one field of it. A rule whose field is `*` sets several fields, or none.
+`read_block` applies the rules in file order and continues after an error, so that one pass reports every problem.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from functools import cache
+from importlib import import_module
+from typing import Final, NamedTuple, get_args
 
 from msgspec import Struct
 
 from services.shared.config.errors import Diagnostics, OptionError, Position
 from services.shared.config.nested_fields import Fields, Record, apply_fields
+from services.shared.config.options.fields import Group, Option, read_declarations
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import describe_replacement, is_same_data
 from services.shared.config.syntax.values import ConfigMap, Data, Date, Value
@@ -79,6 +83,33 @@ UnknownFieldHandler = Callable[[Entry], None]
 def table(*rows: tuple[str, str, Converter]) -> dict[str, Rule]:
     """Build a table from `("name alias alias", field, converter)` rows."""
     return {name: Rule(field, convert) for names, field, convert in rows for name in names.split()}
+
+
+def derive_table(record: type[Struct]) -> dict[str, Rule]:
+    """Build a table from the declarations of a record's fields."""
+    rules: dict[str, Rule] = {}
+    for field, declaration in read_declarations(record).items():
+        if isinstance(declaration, Option):
+            rules |= table((declaration.names, field, find_parser(declaration.parser)))
+        elif isinstance(declaration, Group):
+            group = get_args(record.__annotations__[field])[0]
+            for name, rule in derive_table(group).items():
+                rules[name] = Rule(f"{field}.{rule.field}", rule.convert)
+    return rules
+
+
+def find_parser(reference: str) -> Converter:
+    """Return the converter that a declaration names. Another module is imported only when the converter is called."""
+    if "." not in reference:
+        return import_parser(reference)
+    return lambda entry: import_parser(reference)(entry)
+
+
+@cache
+def import_parser(reference: str) -> Converter:
+    module, _, function = reference.rpartition(".")
+    parser: Converter = getattr(import_module(f"{__package__}.{module or 'rules'}"), function)
+    return parser
 
 
 def unknown_field(entry: Entry) -> None:

@@ -15,12 +15,12 @@ from services.shared.config.errors import OptionError, describe_os_error
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
 from services.shared.config.pem import PemError
-from services.shared.config.schema.ocsp import parse_ocsp_peer
 from services.shared.config.schema.rules import (
     Entry,
     as_list,
     as_map,
     as_string,
+    derive_table,
     format_value,
     go_type,
     last_position,
@@ -159,13 +159,13 @@ def _unknown(entry: Entry) -> None:
         raise entry.error(f"error parsing tls config, unknown field {quote(entry.key)}")
 
 
-def _file(entry: Entry) -> str:
+def parse_file(entry: Entry) -> str:
     if isinstance(entry.value.data, str):
         return entry.value.data
     raise entry.error(f"error parsing tls config, expected '{entry.key.lower()}' to be filename")
 
 
-def _boolean(entry: Entry) -> bool:
+def parse_boolean(entry: Entry) -> bool:
     if isinstance(entry.value.data, bool):
         return entry.value.data
     raise entry.error(f"error parsing tls config, expected '{entry.key.lower()}' to be a boolean")
@@ -174,11 +174,11 @@ def _boolean(entry: Entry) -> bool:
 def _verify(entry: Entry) -> dict[str, object]:
     if isinstance(entry.value.data, str) and entry.value.data.lower() == "optional":
         return {"verify_if_given": True}
-    return {"verify": _boolean(entry)}
+    return {"verify": parse_boolean(entry)}
 
 
 def _verify_and_map(entry: Entry) -> dict[str, object]:
-    mapped = _boolean(entry)
+    mapped = parse_boolean(entry)
     return {"verify_and_map": mapped, "verify": True} if mapped else {"verify_and_map": False}
 
 
@@ -186,15 +186,15 @@ def _known_urls(entry: Entry) -> dict[str, object]:
     raise entry.error("verify_cert_and_check_known_urls not supported in this context")
 
 
-def _timeout(entry: Entry) -> int:
+def parse_timeout(entry: Entry) -> int:
     return seconds_or_duration(entry, block_name="tls")
 
 
-def _cipher_suites(entry: Entry) -> tuple[str, ...]:
+def parse_cipher_suites(entry: Entry) -> tuple[str, ...]:
     return _names(entry, known=CIPHER_SUITES | INSECURE_CIPHER_SUITES, error_prefix="unrecognized cipher")
 
 
-def _curves(entry: Entry) -> tuple[str, ...]:
+def parse_curves(entry: Entry) -> tuple[str, ...]:
     return _names(entry, known=CURVES, error_prefix="unrecognized curve preference")
 
 
@@ -208,7 +208,7 @@ def _names(entry: Entry, *, known: frozenset[str], error_prefix: str) -> tuple[s
     return tuple(as_string(element) for element in elements)
 
 
-def _min_version(entry: Entry) -> str:
+def parse_min_version(entry: Entry) -> str:
     data = entry.value.data
     if not isinstance(data, str):
         raise entry.error(f"error parsing tls config: 'min_version' wrong type: {format_value(data)}")
@@ -219,14 +219,14 @@ def _min_version(entry: Entry) -> str:
     return data
 
 
-def _rate_limit(entry: Entry) -> int:
+def parse_rate_limit(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, int) and not isinstance(data, bool):
         return data
     raise entry.error("error parsing tls config, 'connection_rate_limit' wrong type")
 
 
-def _pinned_certs(entry: Entry) -> tuple[str, ...]:
+def parse_pinned_certs(entry: Entry) -> tuple[str, ...]:
     meaning = "hex-encoded sha256 of DER encoded SubjectPublicKeyInfo"
     if not isinstance(entry.value.data, list):
         raise entry.error(f"error parsing tls config, expected 'pinned_certs' to be a list of {meaning}")
@@ -241,7 +241,7 @@ def _pinned_certs(entry: Entry) -> tuple[str, ...]:
     return tuple(pins)
 
 
-def _handshake_first(entry: Entry) -> int | None:
+def parse_handshake_first(entry: Entry) -> int | None:
     """Return the delay before falling back to INFO: None sends INFO first, and 0 never falls back."""
     data = entry.value.data
     if isinstance(data, bool):
@@ -289,23 +289,13 @@ def _certificates(entry: Entry) -> dict[str, object]:
     return {"certificates": tuple(pairs), "certificates_listed": True}
 
 
-_RULES: Final = table(
-    ("cert_file", "cert_file", _file),
-    ("key_file", "key_file", _file),
+_RULES: Final = derive_table(TlsOptions) | table(
+    ("cert_file", "cert_file", parse_file),
+    ("key_file", "key_file", parse_file),
     ("certs certificates", "*", _certificates),
-    ("ca_file", "ca_file", _file),
     ("verify", "*", _verify),
     ("verify_and_map", "*", _verify_and_map),
     ("verify_cert_and_check_known_urls", "*", _known_urls),
-    ("insecure", "insecure", _boolean),
-    ("timeout", "timeout_ns", _timeout),
-    ("cipher_suites", "cipher_suites", _cipher_suites),
-    ("allow_insecure_cipher_suites", "allow_insecure_cipher_suites", _boolean),
-    ("curve_preferences", "curve_preferences", _curves),
-    ("min_version", "min_version", _min_version),
-    ("connection_rate_limit", "connection_rate_limit", _rate_limit),
-    ("ocsp_peer", "ocsp_peer", parse_ocsp_peer),
-    ("pinned_certs", "pinned_certs", _pinned_certs),
-    ("handshake_first first immediate", "handshake_first_delay_ns", _handshake_first),
+    ("allow_insecure_cipher_suites", "allow_insecure_cipher_suites", parse_boolean),
 )
-_SERVER_RULES: Final = table(("verify_cert_and_check_known_urls", "check_known_urls", _boolean))
+_SERVER_RULES: Final = table(("verify_cert_and_check_known_urls", "check_known_urls", parse_boolean))

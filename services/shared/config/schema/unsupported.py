@@ -1,7 +1,7 @@
 """nats-server options that natsfleet rejects or ignores, and the feature flags.
 
-An unsupported option is rejected with a specific reason instead of "unknown field". To add support for one, move its
-row to a schema table.
+An unsupported option is rejected with a specific reason instead of "unknown field". To add support for one, delete its
+row and declare its field.
 
 An ignored option is validated, passes `-t` and logs one warning at startup.
 """

@@ -6,7 +6,7 @@ from typing import Final
 
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.authorization import UserUsage
-from services.shared.config.schema.rules import Entry, format_value, read_block, table
+from services.shared.config.schema.rules import Entry, derive_table, format_value, read_block
 from services.shared.identity.permissions import UNLIMITED
 
 
@@ -25,23 +25,18 @@ def _limit(entry: Entry, *, lowest: int) -> int:
     return value
 
 
-def _rate(entry: Entry) -> int:
+def parse_rate(entry: Entry) -> int:
     return _limit(entry, lowest=1)
 
 
-def _connections(entry: Entry) -> int:
+def parse_connections(entry: Entry) -> int:
     return _limit(entry, lowest=0)
 
 
-def _refuses(entry: Entry) -> bool:
+def parse_refuses(entry: Entry) -> bool:
     if entry.value.data not in ("wait", "refuse"):
         raise entry.error(f"Expected {entry.key} to be wait or refuse, got {format_value(entry.value.data)}")
     return entry.value.data == "refuse"
 
 
-RATE_RULES: Final = (
-    ("max_msgs_per_sec", "rates.msgs_per_s", _rate),
-    ("max_bytes_per_sec", "rates.bytes_per_s", _rate),
-    ("over_rate", "rates.refuses", _refuses),
-)
-_USER_RULES: Final = table(*RATE_RULES, ("max_connections max_conn", "max_connections", _connections))
+_USER_RULES: Final = derive_table(UserUsage)
