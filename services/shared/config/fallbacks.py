@@ -66,7 +66,7 @@ class ParsedFile:
         self._path = path
         name = next((value.data for key, value in digested.config.items() if key.lower() == "server_name"), "")
         self._drop_ins = [_parse_drop_in(each, environ, read_file) for each in find_drop_ins(str(name))]
-        self._digest = config_digest(overlay(digested.config, (each.config for each in self._drop_ins)))
+        self._digested = digested.config
         self._preferred = preferred
         self._literal = literal if isinstance(literal, _Tree) and not _is_same_tree(literal, preferred) else None
 
@@ -110,11 +110,20 @@ class ParsedFile:
         warnings = (*tree.warnings, *(text for each in self._drop_ins for text in each.warnings))
         return Reading(
             config=config,
-            digest=self._digest,
+            digest=self._compute_digest(config),
             syntax_warnings=warnings,
             warnings=(*warnings, *merged.warnings, *find_replacements(config)),
             fallbacks=frozenset() if is_preferred else frozenset({NOT_AS_JSON}),
         )
+
+    def _compute_digest(self, config: ConfigMap) -> str:
+        """Return nats-server's digest if it could run with these files, and otherwise that of the merged `config`.
+
+        nats-server's digest has only the last of several blocks with one key, whereas all `fleet` blocks apply.
+        """
+        if self._drop_ins or "fleet" in map(str.lower, config):
+            return config_digest(config)
+        return config_digest(self._digested)
 
 
 def _parse_drop_in(path: str, environ: Mapping[str, str], read_file: ReadFile) -> _Tree:
