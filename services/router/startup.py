@@ -44,6 +44,7 @@ from services.shared.telemetry.log import Logger
 _ROUTER_ID_BYTES: Final = 6
 ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8 + _ROUTER_ID_BYTES
 CIDS_PER_ROUTER: Final = 10**12
+"""Each start of each router has a range of its own, because they all share the node's server ID."""
 
 
 def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
@@ -76,7 +77,8 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         io_threads=io_pool_size(plan.options, processors=usable_cores()),
     )
     schedule_batch()
-    engine.skip_cids((plan.router_number - 1) * CIDS_PER_ROUTER)
+    cid_range = plan.incarnation * plan.options.fleet.routers + plan.router_number - 1
+    engine.skip_cids(cid_range * CIDS_PER_ROUTER)
     for name in config.directory.accounts:
         engine.install_account(numbers.number(name), config.mappings.get(name))
     if may_have_peers(plan.options):

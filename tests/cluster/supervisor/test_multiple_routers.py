@@ -34,7 +34,7 @@ async def connect_to_each_router(server: Server, *, routers: int = ROUTERS) -> A
         with trio.fail_after(TIMEOUT_S):
             while len(clients) < routers:
                 client = await stack.enter_async_context(connected_client(server))
-                clients.setdefault(client.info["client_id"] // CIDS_PER_ROUTER + 1, client)
+                clients.setdefault(client.info["client_id"] // CIDS_PER_ROUTER % routers + 1, client)
         yield clients
 
 
@@ -89,6 +89,21 @@ async def test_killed_router_drops_only_its_clients() -> None:
         async with connect_to_each_router(server) as again:
             await wait_for_delivery(again[2], third, "after")
             await wait_for_delivery(first, again[2], "after")
+
+
+@pytest.mark.parametrize(("routers", "killed"), [(1, "nf-router"), (2, "nf-router"), (2, "nf-router-2")])
+async def test_restarted_router_reuses_no_client_id(routers: int, killed: str) -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=f"fleet {{ routers: {routers} }}") as server,
+        connect_to_each_router(server, routers=routers) as earlier,
+    ):
+        os.kill(server.role_pid(killed), signal.SIGKILL)
+        number = 2 if killed == "nf-router-2" else 1
+        await earlier[number].expect_closed()
+        async with connect_to_each_router(server, routers=routers) as later:
+            assert later[number].info["server_id"] == earlier[number].info["server_id"]
+            used = {client.info["client_id"] // CIDS_PER_ROUTER for client in earlier.values()}
+            assert later[number].info["client_id"] // CIDS_PER_ROUTER not in used
 
 
 async def test_all_routers_join_cluster() -> None:
