@@ -304,6 +304,7 @@ class Router:
         is_first_start = self._channel is not None and plan.incarnation == 0
         if waits_for_jetstream(plan.options) and is_first_start and not plan.is_separate:
             await self._opening.wait_for_report()
+        await self._roles.open_with_siblings()
         if enabled_cluster(plan.options) is not None:
             try:
                 self._listeners.listen()

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 SIBLING_TIMEOUT_S: Final = 1.5
 """How long a router that stops waits for the node's other routers."""
+FIRST_ROUTER_TIMEOUT_S: Final = 15.0
+"""How long a further router that starts waits for the first one, whose own waits are shorter."""
 
 
 class NodeRoles:
@@ -135,6 +137,16 @@ class NodeRoles:
         """Send the new cluster name and URLs to sibling routers."""
         if self._siblings is not None and self._plan.router_number == 1:
             self._siblings.announce(advertised)
+
+    async def open_with_siblings(self) -> None:
+        """On a further router, wait until the first one is open. Before that, requests would get "no responders"."""
+        if self._siblings is None:
+            return
+        if self._plan.router_number == 1:
+            self._siblings.announce_serving()
+            return
+        with trio.move_on_after(FIRST_ROUTER_TIMEOUT_S):
+            await self._siblings.first_is_serving.wait()
 
     def enter_lame_duck(self) -> None:
         """Notify the JetStream role of lame duck mode."""

@@ -13,7 +13,7 @@ import trio
 
 from services.router.startup import CIDS_PER_ROUTER
 from tests.kit.clusters import cluster_config, connected_client, wait_for_delivery
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.monitoring import get
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerError, ServerKind, running_server, start_server
@@ -104,6 +104,34 @@ async def test_restarted_router_reuses_no_client_id(routers: int, killed: str) -
             assert later[number].info["server_id"] == earlier[number].info["server_id"]
             used = {client.info["client_id"] // CIDS_PER_ROUTER for client in earlier.values()}
             assert later[number].info["client_id"] // CIDS_PER_ROUTER not in used
+
+
+async def test_further_router_serves_no_client_before_it_has_the_interest_of_the_first() -> None:
+    count = 16
+
+    async def request(server: Server) -> None:
+        async with connected_client(server, headers=True, no_responders=True) as client:
+            await client.subscribe("reply")
+            await client.publish("service", reply="reply")
+            await client.ping_pong()  # A "no responders" would precede the PONG.
+
+    async with (
+        running_server(ServerKind.NATSFLEET, config="fleet { routers: 2 }") as server,
+        connect_to_each_router(server, routers=2) as clients,
+    ):
+        await clients[1].subscribe("service")
+        await clients[1].ping_pong()
+        first = server.role_pid("nf-router")
+        os.kill(first, signal.SIGSTOP)
+        os.kill(server.role_pid("nf-router-2"), signal.SIGKILL)
+        await clients[2].expect_closed()
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(request, server)
+            await pace(1.5, why="the second router starts while the first one is silent")
+            os.kill(first, signal.SIGCONT)
+        for _ in range(count):
+            assert (await clients[1].expect_message()).subject == "service"
 
 
 async def test_all_routers_join_cluster() -> None:

@@ -40,6 +40,10 @@ class ForwardApi(msgspec.Struct, tag=True):
     """Instructs a router to forward JetStream API requests to nats-server."""
 
 
+class Serving(msgspec.Struct, tag=True):
+    """The first router accepts clients. The interest of the streams and of the other servers precedes this on the link."""
+
+
 class Query(msgspec.Struct, tag=True):
     """Requests a router's counters, and its response to a monitoring request if `endpoint` is set."""
 
@@ -70,7 +74,7 @@ class CloseSurplus(msgspec.Struct, tag=True):
     cids: Sequence[int]
 
 
-_Message: TypeAlias = ClusterView | ForwardApi | Query | Report | CountsChanged | CloseSurplus
+_Message: TypeAlias = ClusterView | ForwardApi | Serving | Query | Report | CountsChanged | CloseSurplus
 
 
 class CountListener(Protocol):
@@ -107,6 +111,8 @@ class Siblings:
         self._counters: dict[int, Counters] = {}
         self._view: ClusterView | None = None
         self._forwards_api = False
+        self._is_serving = False
+        self.first_is_serving = trio.Event()
         self.on_api_forwarding: Callable[[], None] = lambda: None
         self._ids = itertools.count(1)
         self._queries = PendingRequests[bytes]()
@@ -129,6 +135,11 @@ class Siblings:
         """Instruct the siblings to forward JetStream API requests to nats-server."""
         self._forwards_api = True
         self._broadcast(ForwardApi())
+
+    def announce_serving(self) -> None:
+        """Let the siblings accept clients."""
+        self._is_serving = True
+        self._broadcast(Serving())
 
     def send_counts(self, *, local: Mapping[str, Count], remote: Mapping[str, Count]) -> None:
         """Broadcast changed connection counts."""
@@ -175,6 +186,8 @@ class Siblings:
             self._engine.send_to_peer(cid, info_line(self._view))
         if self._forwards_api:
             self._engine.send_to_peer(cid, info_line(ForwardApi()))
+        if self._is_serving:
+            self._engine.send_to_peer(cid, info_line(Serving()))
         if self.listener is not None:
             self.listener.on_sibling_opened()
 
@@ -186,6 +199,8 @@ class Siblings:
                 )
             case ForwardApi():
                 self.on_api_forwarding()
+            case Serving():
+                self.first_is_serving.set()
             case Query() as query:
                 self._engine.send_to_peer(cid, info_line(self._report(query)))
             case Report() as report:
