@@ -285,6 +285,9 @@ class JetStreamService:
     async def _handle_command(self, channel: ControlChannel, command: SupervisorCommand) -> None:
         match command:
             case Stop():
+                if self._core.settings.standalone:
+                    # No other node would answer, and the routers would keep the clients that wait for it.
+                    self._subscriptions.disable()
                 await self._node.shut_down()
                 self._scope.cancel()
             case LameDuck():

@@ -421,6 +421,8 @@ class Router:
         self._cluster.close_listeners()
         await self._listeners.wait_closed()
         self._core.engine.track_requests()
+        if waits_for_jetstream(self._plan.options) and not self._plan.is_separate:
+            self._core.engine.close_unserved_clients()
         if self._mqtt is not None:
             self._mqtt.close_connections()
             await self._mqtt.wait_until_released(timeout_s=timeout_ns / 1e9)

@@ -301,6 +301,11 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.track_requests(cids));
     }
 
+    /// From now on, a request without a receiver closes its client instead of getting "no responders".
+    fn close_unserved_clients(&self) {
+        self.submit(|engine, _| engine.close_unserved_clients());
+    }
+
     /// Like `close`, once the client's requests have been answered, or after about 2 s.
     #[pyo3(signature = (cid, reason, text=None))]
     fn close_when_answered(&self, cid: u64, reason: In<CloseReason>, text: Option<String>) {

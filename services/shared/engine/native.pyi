@@ -222,6 +222,8 @@ class ForwardingEngine:
         """Closes a connection, with an `-ERR` first if `text` is given."""
     def track_requests(self, cids: Sequence[int] | None = ...) -> None:
         """Starts to note the requests of these clients, or of all present ones, for `close_when_answered`."""
+    def close_unserved_clients(self) -> None:
+        """From now on, a request without a receiver closes its client instead of getting "no responders"."""
     def close_when_answered(self, cid: int, reason: CloseReason, text: str | None = ...) -> None:
         """Like `close`, once the client's requests have been answered, or after about 2 s."""
     def send_info(self, cids: Sequence[int], info: bytes) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import signal
 import socket
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final
 
 import pytest
+import trio
 
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, every
 from tests.kit.jetstream import jetstream_client
 from tests.kit.ports import free_ports
 from tests.kit.raw_client import RawClient, parse_message, raw_client
@@ -47,6 +48,30 @@ async def test_all_listeners_close_before_jetstream_has_stopped(tmp_path: Path, 
         await client.ping_pong()
         os.kill(role, signal.SIGCONT)
         await client.expect_closed()
+
+
+@pytest.mark.parametrize("routers", [1, 2])
+@pytest.mark.parametrize("subject", ["S.a", "$JS.API.STREAM.INFO.S"])
+async def test_single_server_closes_a_client_instead_of_denying_its_stream(
+    tmp_path: Path, routers: int, subject: str
+) -> None:
+    async def keep_requesting(client: RawClient) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for _ in every(0.002):
+                await client.send(f"PUB {subject} answer 0\r\n\r\n".encode())
+
+    config = f'fleet {{ routers: {routers} }}, jetstream {{ store_dir: "{tmp_path}" }}'
+    async with running_server(OURS, config=config) as server, jetstream_client(server) as js:
+        await js.create_stream("S")
+        await js.client.subscribe("answer", sid="answers")
+        js.client.answers_pings = False
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_requesting, js.client)
+            assert b"NATS/1.0 503" not in await js.client.next_item()
+            server.signal(signal.SIGTERM)
+            while item := await js.client.next_item():
+                assert b"NATS/1.0 503" not in item
+            nursery.cancel_scope.cancel()
 
 
 async def test_lame_duck_mode_refuses_leafnodes() -> None:

@@ -27,6 +27,8 @@ struct Eviction {
 pub(super) struct Evictions {
     pending: Vec<Eviction>,
     poll_ns: u64,
+    /// See `Engine::close_unserved_clients`.
+    pub closes_unserved: bool,
 }
 
 impl Evictions {
@@ -70,6 +72,23 @@ impl Engine {
         let earliest_ns = if is_slowed { now_ns + CATCH_UP_NS } else { 0 };
         self.evictions.pending.push(Eviction { slot, cid, earliest_ns, pause_ns: now_ns + ANSWER_NS, reason, text });
         self.evictions.poll_ns = now_ns;
+    }
+
+    /// From now on, a request without a receiver closes its client instead of getting "no responders". The streams of
+    /// a node that stops end before its connections do, and a client would take them for missing.
+    pub fn close_unserved_clients(&mut self) {
+        self.evictions.closes_unserved = true;
+    }
+
+    /// Gives up a request, and closes its client once the others have been answered.
+    #[cold]
+    pub(super) fn close_unserved(&mut self, slot: u32, reply: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.unanswered.iter_mut().for_each(|unanswered| unanswered.on_delivery(reply));
+        let cid = conn.admission.cid;
+        if !self.evictions.pending.iter().any(|eviction| eviction.cid == cid) {
+            self.close_when_answered(cid, CloseReason::ServerShutdown, None, now_ns);
+        }
     }
 
     #[cold]

@@ -171,7 +171,7 @@ impl Engine {
             self.conns.send(slot, b"+OK\r\n");
         }
         if !subject::has_no_empty_token(subject) {
-            self.send_no_responders(slot, p, subject);
+            self.send_no_responders(slot, p, subject, now_ns);
             return;
         }
         if subject.first() == Some(&b'_') && self.services.responses.is_reply(account_id, subject) {
@@ -218,7 +218,7 @@ impl Engine {
             delivered += self.apply_service_imports(&message, matched);
         }
         if delivered == 0 {
-            self.send_no_responders(slot, p, subject);
+            self.send_no_responders(slot, p, subject, now_ns);
         }
         scratch.clear();
         self.scratch = scratch;
@@ -313,10 +313,13 @@ impl Engine {
 
     /// Sends a 503 for an undelivered request if the client enabled `no_responders` and subscribes to the reply
     /// subject.
-    fn send_no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8]) {
+    fn send_no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get(slot) else { return };
         if p.reply.is_empty() || !conn.admission.options.no_responders {
             return;
+        }
+        if conn.kind == ConnKind::Client && self.evictions.closes_unserved {
+            return self.close_unserved(slot, p.reply, now_ns);
         }
         if conn.kind == ConnKind::Client && !subject.starts_with(b"$SYS.") {
             self.conns.count_refusal(slot, RefusalCause::NoResponders, subject);

@@ -53,6 +53,11 @@ class ApiSubscriptions:
         self._accepts_requests, self._excepted = True, frozenset(except_accounts)
         self.update()
 
+    def disable(self) -> None:
+        """Stop accepting requests."""
+        self._accepts_requests = False
+        self._listen(())
+
     def on_announcement(self) -> None:
         """Stop waiting for the hub if another node of the meta group has, or if that group has got a stream."""
         if self._router.stance is Stance.WAITING:
