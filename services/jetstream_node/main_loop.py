@@ -13,14 +13,18 @@ from services.jetstream_node.cluster.account_loading import AccountLoading
 from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
 from services.jetstream_node.replicas.transfers import migrate_leaders
 from services.jetstream_node.resources import NodeResources, register_accounts
-from services.jetstream_node.streams.accounts import AccountWarnings, apply_account_limits, update_accounts
+from services.jetstream_node.streams.accounts import (
+    AccountWarnings,
+    apply_account_limits,
+    remove_accounts,
+    update_accounts,
+)
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
 from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
-from services.shared.accounts.registry import restricted_accounts, system_account
-from services.shared.config.options.accounts import AccountOptions
+from services.shared.accounts.registry import account_names, restricted_accounts, system_account
 from services.shared.config.options.node import Options, needs_resolver_role
 from services.shared.engine.events import (
     ConnectionClosed,
@@ -60,6 +64,7 @@ from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT
 if TYPE_CHECKING:
     from services.jetstream_node.declarations.applier import DeclarationApplier
     from services.jetstream_node.transport.raft_connections import RaftConnections
+    from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.system.reports import UnappliedDeclaration
 
 EVENTS_MAX: Final = 64
@@ -297,7 +302,7 @@ class JetStreamService:
                 if command.changes is None:
                     self._reload(command.options)
                 else:
-                    self._change_accounts(command.options, command.changes.accounts)
+                    self._change_accounts(command.options, command.changes)
                 self._loading.on_accounts_changed()
                 channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case ReloadOutcome():
@@ -320,6 +325,8 @@ class JetStreamService:
             self._raft_connections.tls = options.cluster.tls
         register_accounts(resources.engine, options, resources.numbers)
         update_accounts(accounts, options, resources.numbers)
+        configured = set(account_names(options))
+        remove_accounts(account for account in accounts.values() if account.name not in configured)
         apply_account_limits(accounts.values(), resources.worker)
         self._account_warnings.check(options.accounts)
         self._restrict_reads(restricted_accounts(options))
@@ -329,11 +336,14 @@ class JetStreamService:
         self._subscriptions.configure(options, standalone=self._core.settings.standalone)
         self._configure_declarations(options)
 
-    def _change_accounts(self, options: Options, changed: tuple[AccountOptions, ...]) -> None:
+    def _change_accounts(self, options: Options, changes: AccountChanges) -> None:
         """Apply an update from the resolver. Streams are visited only if it can affect one."""
         resources, registry = self._core.resources, self._core.registry
         if self._resolver is not None:
             self._resolver.options = options
+        changed = changes.accounts
+        removed = list(filter(None, map(registry.find_account, changes.removed)))
+        remove_accounts(removed)
         subset = replace(options, accounts=changed)
         register_accounts(resources.engine, subset, resources.numbers)
         update_accounts(registry.accounts, subset, resources.numbers)
@@ -343,7 +353,8 @@ class JetStreamService:
         unchanged = self._core.lifecycle.restricted_accounts - {account.name for account in changed}
         self._restrict_reads(unchanged | restricted_accounts(subset))
         has_unregistered = len(registry.by_group) < len(self._core.meta.machine.assignments)
-        if options.jetstream is not None and (has_unregistered or any(account.streams for account in accounts)):
+        has_streams = any(account.streams for account in (*accounts, *removed))
+        if options.jetstream is not None and (has_unregistered or has_streams):
             self._node.reload(options.jetstream)
         self._subscriptions.update()
 

@@ -65,7 +65,7 @@ class AccountLoading:
         account = request.payload.decode(errors="replace")
         if request.account != self._publisher.system or not request.reply or not is_public(account, KeyKind.ACCOUNT):
             return
-        if (loaded := self._registry.find_account(account)) is not None:
+        if (loaded := self._find_loaded(account)) is not None:
             self._respond(request.reply, loaded)
             return
         if len(self._waiting) >= WAITING_MAX:
@@ -76,9 +76,13 @@ class AccountLoading:
     def on_accounts_changed(self) -> None:
         """Answer the requests whose accounts have arrived. Call this after subscribing to their API."""
         for reply, account in list(self._waiting.items()):
-            if (loaded := self._registry.find_account(account)) is not None:
+            if (loaded := self._find_loaded(account)) is not None:
                 del self._waiting[reply]
                 self._respond(reply, loaded)
+
+    def _find_loaded(self, name: str) -> Account | None:
+        account = self._registry.find_account(name)
+        return None if account is None or account.is_removed else account
 
     def _respond(self, reply: bytes, account: Account) -> None:
         # Without a leader every node answers, so that no login waits for an election.

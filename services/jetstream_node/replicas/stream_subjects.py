@@ -33,6 +33,8 @@ class StreamSubjects:
     def update(self, group: int, *, is_hosted: bool) -> None:
         """Bring what is announced of a group in line with its assignment."""
         registered = self._registry.by_group.get(group)
+        if registered is not None and registered[0].is_removed:
+            is_hosted = False
         if is_hosted:
             self._hosted.add(group)
         else:

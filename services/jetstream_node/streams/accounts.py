@@ -18,12 +18,13 @@ from services.shared.telemetry.log import About, Logger
 
 
 def update_accounts(accounts: dict[int, Account], options: Options, numbers: AccountNumbers) -> None:
-    """Add new accounts and update the limits of the others. An account that is no longer configured is kept."""
+    """Add new accounts and update the limits of the others that `options` has."""
     system = system_account(options)
     for name, limits in jetstream_limits_by_account(options).items():
         account_id = numbers.number(name)
         if account_id in accounts:
             accounts[account_id].limits = limits
+            accounts[account_id].is_removed = False
         else:
             accounts[account_id] = Account(name, account_id, is_system=name == system, limits=limits)
     for each in options.accounts:
@@ -34,6 +35,13 @@ def update_accounts(accounts: dict[int, Account], options: Options, numbers: Acc
         if not account.limits and options.default_js_domain.get(each.name) in ("", options.js_domain.name):
             imported.append("$JS.>")
         account.imported_api = tuple(subject for subject in imported if overlap(subject, "$JS.>"))
+
+
+def remove_accounts(accounts: Iterable[Account]) -> None:
+    """Stop serving the API and the streams of these accounts, as a node that starts without them would."""
+    for account in accounts:
+        account.is_removed = True
+        account.limits = None
 
 
 def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> None:

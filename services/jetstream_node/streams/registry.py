@@ -143,6 +143,7 @@ class Account:
         "errors",
         "expires_s",
         "imported_api",
+        "is_removed",
         "is_system",
         "limits",
         "name",
@@ -161,6 +162,8 @@ class Account:
         self.number = number
         self.is_system = is_system
         self.limits = limits
+        self.is_removed = False
+        """The account has left the configuration or the resolver. Its streams are kept for its return."""
         self.expires_s = 0
         """The Unix time at which the account's JWT expires, or 0."""
         self.imported_api: tuple[str, ...] = ()
@@ -187,7 +190,7 @@ class Account:
         Clients treat "not enabled" as final, so an account that imports its JetStream must get "no responders" for the
         calls that it has left out. As on nats-server, the import of account info marks such an account.
         """
-        return not any(matches(imported, "$JS.API.INFO") for imported in self.imported_api)
+        return not self.is_removed and not any(matches(imported, "$JS.API.INFO") for imported in self.imported_api)
 
     def is_purged(self, stream: Stream) -> bool:
         """Return whether a purge of the account is about to delete the stream. The API treats it as deleted."""

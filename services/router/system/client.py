@@ -38,6 +38,12 @@ class SystemClient:
             self._log.trace(f"{PREFIX} [SUB {subject}  {tag}]")
         self._engine.subscribe(account=account, subject=subject.encode(), tag=tag)
 
+    def unsubscribe(self, tag: int) -> None:
+        """End the subscription with `tag`."""
+        if self._options.trace_verbose:
+            self._log.trace(f"{PREFIX} [UNSUB {tag}]")
+        self._engine.unsubscribe(tag)
+
     def publish(self, *, account: int, subject: bytes, reply: bytes = b"", headers: bytes = b"", body: bytes) -> None:
         """Publish a message in `account`."""
         self._trace_publish(subject, headers, body)

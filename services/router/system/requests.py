@@ -110,6 +110,10 @@ def request_subjects(server_id: str, *, has_jetstream: bool = False) -> tuple[tu
     return tuple((subject, name) for subject, name in subjects if name.removeprefix("ACCOUNT.") not in delegated)
 
 
+def _account_tag(account: int, index: int) -> int:
+    return _ACCOUNT_TAG_BASE + account * len(ACCOUNT_SCOPED_REQUESTS) + index
+
+
 class SystemRequests:
     """Dispatches system requests. `load` returns the endpoints, creating them on first use.
 
@@ -168,8 +172,14 @@ class SystemRequests:
             return
         self._served.add(account)
         for index, (subject, _) in enumerate(ACCOUNT_SCOPED_REQUESTS[:1] if is_system else ACCOUNT_SCOPED_REQUESTS):
-            tag = _ACCOUNT_TAG_BASE + account * len(ACCOUNT_SCOPED_REQUESTS) + index
-            self._system_client.subscribe(account=account, subject=subject, tag=tag)
+            self._system_client.subscribe(account=account, subject=subject, tag=_account_tag(account, index))
+
+    def drop_account(self, account: int) -> None:
+        """Undo `serve_account` for an account that has been removed."""
+        if account in self._served:
+            self._served.remove(account)
+            for index in range(len(ACCOUNT_SCOPED_REQUESTS)):
+                self._system_client.unsubscribe(_account_tag(account, index))
 
     def handle(self, event: Delivery) -> None:
         """Handle a request delivered by the engine."""

@@ -262,6 +262,7 @@ class SystemService:
         """Apply options loaded at wall-clock time `loaded_ns`. The CONNECT handler must be updated first."""
         self._system_client.reload(options.log)
         self._serve_accounts()
+        self._drop_removed(self._accounts)
         self._options = options
         self._sender.reload(options)
         self.monitoring.reload(options, loaded_ns=loaded_ns)
@@ -272,6 +273,7 @@ class SystemService:
     def change_accounts(self, names: Collection[str], options: Options, *, loaded_ns: int) -> None:
         """Apply options that differ only in these accounts. The CONNECT handler must be updated first."""
         self._serve_accounts(names)
+        self._drop_removed(names)
         self._options = options
         self.monitoring.change_accounts(options, loaded_ns=loaded_ns)
         self.measurements.listen_for_latency(names)
@@ -289,6 +291,13 @@ class SystemService:
         if directory.system_account is not None:
             for account in filter(None, map(directory.accounts.get, directory.accounts if names is None else names)):
                 self.requests.serve_account(self._numbers.number(account.name), is_system=account.is_system)
+
+    def _drop_removed(self, names: Iterable[str]) -> None:
+        """End the monitoring requests in those of these accounts that no longer exist."""
+        accounts = self._connect_handler.config.directory.accounts
+        for name in names:
+            if name not in accounts:
+                self.requests.drop_account(self._numbers.number(name))
 
     def on_message(self, event: Delivery) -> None:
         """Handle a message delivered to one of the server's internal subscriptions."""
