@@ -123,6 +123,26 @@ async def test_dead_nodes_are_removed_only_with_force_if_they_may_have_the_only_
         assert not kinds & {"NodeMissing", "StreamQuorumLost", "StreamUnderReplicated"}
 
 
+async def test_online_node_that_has_lost_its_replica_counts_as_no_copy(tmp_path):
+    tags = {"n3": "for-S", "n4": "for-S, for-PAIR", "n5": "for-S", "n2": "for-PAIR"}
+    async with jetstream_cluster(tmp_path, count=5, tags=tags, **SETTINGS) as cluster:
+        await place(cluster, "S", ["n3", "n4", "n5"])
+        await place(cluster, "PAIR", ["n2", "n4"])
+        await cluster.stop("n3")
+        async with cluster.client() as js:
+            await js.wait_for_stream_interest("S.late")
+            assert (await js.publish("S.late"))["seq"] == 21
+        await cluster.stop("n4", "n5")
+        cluster.wipe("n5")
+        await cluster.start("n3", "n5").wait_listening("n3", "n5")
+
+        # PAIR has no leader either, but its other replica is intact.
+        refusal = (await beside(cluster, "n1").run("remove", "n4", fails=True)).text
+        assert "(n4): 'APP > S'." in refusal and "--force" in refusal
+        async with cluster.start("n4").client() as js:
+            await js.wait_for_messages("S", 21)
+
+
 async def test_dead_node_is_removed_without_a_spare_one(tmp_path):
     async with jetstream_cluster(tmp_path, **SETTINGS) as cluster:
         await cluster.seed(num_replicas=3)

@@ -677,7 +677,7 @@ impl ToPy for operations::QuotaUse {
 }
 impl ToPy for operations::RaftStatus {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { leader, term, vote, commit, applied, compacted, last, last_term, voters, followers, is_changing, is_assigned } => instance!(py, operations.RaftStatus(leader, term, vote, commit, applied, compacted, last, last_term, voters, followers, is_changing, is_assigned)),
+        Self { leader, term, vote, commit, applied, compacted, last, last_term, voters, followers, is_changing, is_assigned, is_voter } => instance!(py, operations.RaftStatus(leader, term, vote, commit, applied, compacted, last, last_term, voters, followers, is_changing, is_assigned, is_voter)),
     } }
 }
 impl ToPy for operations::ReadCounters {

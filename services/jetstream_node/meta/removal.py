@@ -49,10 +49,10 @@ def check_meta_quorum(staying: Mapping[int, str], is_online: Callable[[int], boo
         raise RemovalError(f"the remaining nodes would have no quorum; first start or remove {down}")
 
 
-def may_lose_messages(assignment: StreamAssignment, is_online: Callable[[int], bool]) -> bool:
-    """Return whether the nodes that are down can have acknowledged a message without any node that is online."""
+def may_lose_messages(assignment: StreamAssignment, holders: Collection[int]) -> bool:
+    """Return whether the other nodes can have acknowledged a message without any of the `holders`."""
     return any(
-        has_quorum(peers, lambda peer: not is_online(peer)) for peers in (assignment.settled_peers, assignment.peers)
+        has_quorum(peers, lambda peer: peer not in holders) for peers in (assignment.settled_peers, assignment.peers)
     )
 
 

@@ -27,6 +27,7 @@ from services.shared.engine.operations import (
     ConfirmLeadership,
     GroupStatus,
     GroupStatuses,
+    Inspect,
     Status,
     StreamSizes,
     StreamStates,
@@ -37,6 +38,7 @@ from services.shared.wire.times import rfc3339
 
 LIMITS_COMMIT_S: Final = 3.0
 """A consumer waits this long for new `consumer_limits`, so its client still gets an answer within five seconds."""
+_PROBLEMS_OF_CONTENT: Final = ("damaged", "read_errors", "stopped")
 
 
 class RpcHandlers:
@@ -67,6 +69,13 @@ class RpcHandlers:
         """Return the free space of the store's file system, if it reports its size."""
         disk = (await self._store.operate(Status(with_groups=False))).disk
         return disk.free_bytes if disk.total_bytes else None
+
+    async def find_intact(self, groups: Sequence[int]) -> frozenset[int]:
+        """Return those groups whose replica on this node has lost nothing, and can be read."""
+        statuses = await self._store.operate(GroupStatuses(groups))
+        problems = await self._store.operate(Inspect())
+        voting = {group for group, status in statuses.items() if status.is_voter}
+        return frozenset(group for group in voting if problems.get(group) not in _PROBLEMS_OF_CONTENT)
 
     async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
         """Execute a call for several streams that this node leads. The result omits those that were deleted."""

@@ -58,6 +58,13 @@ class DiskSpace(Struct, frozen=True):
     free_bytes: int
 
 
+class IntactReplicas(Struct, frozen=True):
+    """The groups of which a node still has every entry that it has ever confirmed."""
+
+    node_id: int
+    groups: frozenset[int]
+
+
 class Usage(Struct, frozen=True):
     """The stored bytes and the consumer count of one replica."""
 
@@ -164,7 +171,8 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
     serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. That field comes with
-    a call for no groups, and so do `wants_disk`, which asks for the `DiskSpace`, and `restore`.
+    a call for no groups, and so do `wants_disk`, which asks for the `DiskSpace`, `intact_among`, which asks for the
+    `IntactReplicas`, and `restore`.
 
     With `accepts_busy`, a leader says each second that it is still working.
     """
@@ -175,6 +183,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     hosts: list[int] = []
     totals_of: str | None = None
     wants_disk: bool = False
+    intact_among: list[int] | None = None
     restore: RestoreNotice | None = None
     accepts_busy: bool = False
     meta_index: int = field(name="at")

@@ -22,6 +22,7 @@ from services.jetstream_node.rpc.messages import (
     DiskSpace,
     GetTerm,
     GetUsage,
+    IntactReplicas,
     LedTotals,
     Rpc,
     RpcRequest,
@@ -190,6 +191,12 @@ class PeerRpc:
         responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), wants_disk=True))
         disks = [await self._server.measure_disk(), *decode_results(responses, DiskSpace)]
         return {disk.node_id: disk.free_bytes for disk in disks if disk}
+
+    async def fetch_intact_replicas(self, groups: list[int]) -> dict[int, frozenset[int]]:
+        """Fetch by node the groups whose replica has lost nothing. The result omits the nodes that do not tell."""
+        responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), intact_among=groups))
+        reports = [await self._server.find_intact(groups), *decode_results(responses, IntactReplicas)]
+        return {report.node_id: report.groups for report in reports}
 
     async def announce_restore(self, notice: RestoreNotice) -> None:
         """Tell the reachable peers whom to answer if this node does not finish a restore."""

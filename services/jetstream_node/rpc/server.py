@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final, TypeVar
 
 import trio
@@ -14,6 +14,7 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.handlers import RpcHandlers
 from services.jetstream_node.rpc.messages import (
     DiskSpace,
+    IntactReplicas,
     RequestFailure,
     Rpc,
     RpcRequest,
@@ -131,6 +132,8 @@ class RpcServer:
             return self._report_totals(request.totals_of)
         if request.wants_disk:
             return self._succeed(await self.measure_disk())
+        if request.intact_among is not None:
+            return self._succeed(await self.find_intact(request.intact_among))
         if request.restore is not None:
             self._nursery.start_soon(self._follow_restore, request.restore)
         if request.groups is not None:
@@ -144,6 +147,9 @@ class RpcServer:
     async def measure_disk(self) -> DiskSpace | None:
         free_bytes = await self._handlers.measure_free_bytes()
         return None if free_bytes is None else DiskSpace(self._leaders.local_id, free_bytes)
+
+    async def find_intact(self, groups: Sequence[int]) -> IntactReplicas:
+        return IntactReplicas(self._leaders.local_id, await self._handlers.find_intact(groups))
 
     async def _call(self, group: int, request: RpcRequest, data: bytes) -> RpcResponse | None:
         knows_successor = self._leaders.leader_of(group) not in (0, self._leaders.local_id)

@@ -499,6 +499,8 @@ class RaftStatus(Struct, frozen=True):
     """Only the leader knows its followers."""
     is_changing: bool = False
     is_assigned: bool = False
+    is_voter: bool = False
+    """Whether this replica votes under its present peer ID. One that has lost entries does not, until it has caught up."""
 
 
 class GroupStatus(Operation[RaftStatus], frozen=True):

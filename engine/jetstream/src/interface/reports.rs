@@ -35,6 +35,8 @@ pub struct RaftStatus {
     pub followers: Vec<FollowerStatus>,
     pub is_changing: bool,
     pub is_assigned: bool,
+    /// Whether this replica votes under its present peer ID. One that has lost entries does not, until it has caught up.
+    pub is_voter: bool,
 }
 
 /// The leader's view of a follower.

@@ -22,7 +22,7 @@ pub(crate) fn leader(raft: &Raft, role: Option<Role>) -> u32 {
 /// Presents an unreplicated memory stream as a single-voter group.
 fn standalone_status(raft: &Raft, applied: u64) -> RaftStatus {
     let me = raft.peer_id().node;
-    RaftStatus { leader: me, term: 1, commit: applied, applied, voters: vec![me], ..RaftStatus::default() }
+    RaftStatus { leader: me, term: 1, commit: applied, applied, voters: vec![me], is_voter: true, ..Default::default() }
 }
 
 /// Returns the status of the local replica, including follower progress on a leader.
@@ -51,6 +51,7 @@ pub(crate) fn group(raft: &Raft, replicas: &Replicas, meta: &MetaGroup, group: u
         followers: followers.collect(),
         is_changing: view.is_changing,
         is_assigned: view.is_assigned,
+        is_voter: view.voters.contains(&view.me),
     })
 }
 

@@ -17,6 +17,7 @@ from services.jetstream_node.cluster.info import ClusterContext, find_move_obsta
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta import entries
+from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.removal import (
     RemovalError,
     check_meta_quorum,
@@ -151,8 +152,7 @@ class NodeRemover:
         staying = {node_id: node.name for node_id, node in self._machine.nodes.items() if node_id not in members}
         check_meta_quorum(staying, is_online)
         hosted = [each for each in self._machine.by_group.values() if not down.isdisjoint(each.hosts)]
-        endangered = [] if removal.force else [each for each in hosted if may_lose_messages(each, is_online)]
-        if lost := await self._list_leaderless(endangered):
+        if hosted and not removal.force and (lost := await self._list_endangered(hosted)):
             absent = self._join({host for each in lost for host in each.hosts if not is_online(host)})
             raise RemovalError(
                 f"{counted(len(lost), 'stream')} may have messages only on nodes that are down ({absent}): "
@@ -168,18 +168,26 @@ class NodeRemover:
                 "Add or start a node, or change the replica count, the placement or the size of those streams"
             )
 
-    async def _list_leaderless(self, assignments: Sequence[StreamAssignment]) -> list[StreamAssignment]:
-        """During a move, the assignment does not tell which of the two sets of peers votes. A leader settles that."""
-        leaderless = []
+    async def _list_endangered(self, assignments: Sequence[StreamAssignment]) -> list[StreamAssignment]:
+        """Return the streams for which no online node is known to have every acknowledged message.
 
-        async def check(assignment: StreamAssignment) -> None:
-            if not assignment.move_index or not await self._rpc.has_leader(assignment.group):
-                leaderless.append(assignment)
+        A node that is online can have lost its replica, so one that does not vouch for it counts as empty.
+        """
+        intact = await self._rpc.fetch_intact_replicas([each.group for each in assignments])
+        endangered = []
+
+        async def check_leader(assignment: StreamAssignment) -> None:
+            """A leader that a quorum follows has every message, whichever nodes vote and whatever they have told."""
+            may_have_leader = bool(assignment.move_index) or has_quorum(assignment.peers, self._nodes.is_online)
+            if not may_have_leader or not await self._rpc.has_leader(assignment.group):
+                endangered.append(assignment)
 
         async with trio.open_nursery() as nursery:
             for assignment in assignments:
-                nursery.start_soon(check, assignment)
-        return leaderless
+                holders = [host for host in assignment.hosts if assignment.group in intact.get(host, ())]
+                if may_lose_messages(assignment, holders):
+                    nursery.start_soon(check_leader, assignment)
+        return endangered
 
     async def _remove(self, node_ids: set[int], *, if_empty: bool) -> tuple[str, ...]:
         """Return the names of the nodes, or nothing if they must be empty and are not, or if one is back."""

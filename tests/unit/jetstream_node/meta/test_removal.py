@@ -40,4 +40,4 @@ def test_remaining_nodes_must_have_a_quorum():
     ],
 )
 def test_messages_are_at_risk_if_the_dead_nodes_can_form_a_quorum(assignment, down, may_lose):
-    assert may_lose_messages(assignment, lambda node: node not in down) == may_lose
+    assert may_lose_messages(assignment, set(assignment.hosts) - down) == may_lose
