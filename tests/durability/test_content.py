@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+import pytest
 import trio
 
 from tests.kit.eventually import consistently, eventually
@@ -44,15 +45,28 @@ async def test_divergent_replica_with_valid_checksums_is_rebuilt(fleet):
     assert not files_with(store / "streams", forged)
 
 
-async def test_secure_delete_erases_payload_on_all_replicas(fleet):
-    cluster = JetStreamCluster(fleet).start()
-    await cluster.seed(num_replicas=3)
+@pytest.mark.parametrize("count", [1, 3])
+async def test_secure_delete_succeeds_once_no_replica_has_the_payload(fleet, count):
+    cluster = JetStreamCluster(fleet, count).start()
+    await cluster.seed(num_replicas=count)
     assert files_with(fleet.folder, b"order 7")
     async with cluster.client() as js:
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=7)
-    await eventually(lambda: not files_with(fleet.folder, b"order 7"), within_s=RECOVERY_S)
+        await cluster.kill(*cluster.names)
+    assert not files_with(fleet.folder, b"order 7")
     async with cluster.start().client() as js:
         await js.wait_for_messages("ORDERS", 19)
+
+
+async def test_concurrent_secure_deletes_all_succeed(fleet):
+    cluster = JetStreamCluster(fleet, 1).start()
+    await cluster.seed()
+    async with cluster.client() as js:
+        for seq in range(1, 20):
+            await js.send("$JS.API.STREAM.MSG.DELETE.ORDERS", b'{"seq": %d}' % seq)
+        for _ in range(1, 20):
+            assert (await js.client.expect_message()).json()["success"]
+        assert not files_with(fleet.folder, b"order 1")
 
 
 async def test_secure_delete_erases_the_copy_that_a_crash_left_in_a_block(fleet):

@@ -132,7 +132,7 @@ async def test_wal_segment_that_cannot_be_removed_is_logged_with_the_cause(fleet
     with append_only(cluster.store("n1") / "jetstream/log"):
         await cluster.start().check_serving()
         async with cluster.client() as js:
-            await js.api("STREAM.MSG.DELETE.ORDERS", seq=1)
+            await js.begin_secure_delete("ORDERS", 1)
         await cluster.wait_for_log("n1", ".log cannot be removed: Operation not permitted")
 
 

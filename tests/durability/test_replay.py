@@ -34,10 +34,10 @@ async def test_counter_keeps_its_value_after_a_secure_delete_and_a_crash(fleet, 
     cluster = await start_with_checkpoint(fleet, count, max_age=3600 * 10**9)
     async with cluster.client() as js:
         await js.wait_for_stream_interest("S.balance")
-        # The first delete starts checkpoints, and the next ones wait for a second.
+        # The first delete ends with checkpoints, and the crash interrupts the second.
         await js.api("STREAM.MSG.DELETE.S", seq=(await add(js, "S.other", 1))["seq"])
         promised = await add(js, "S.balance", 1)
-        await js.api("STREAM.MSG.DELETE.S", seq=1)
+        await js.begin_secure_delete("S", 1)
     for name in cluster.names:
         fleet.kill(name)
     await cluster.start().wait_healthy()

@@ -129,7 +129,7 @@ async def test_j14_secure_delete_overwrites_its_block_on_a_full_disk(tmp_path: P
             await eventually(is_in_block, what="the block to be written")
             fill(disk)
             await publish_until_rejected(js)
-            await js.api("STREAM.MSG.DELETE.KEPT", seq=1)
+            await js.begin_secure_delete("KEPT", 1)
             await eventually(lambda: not is_in_block(), what="the block to be overwritten")
 
 
@@ -160,7 +160,7 @@ async def check_life_on_a_full_disk(disk: Path, settings: str) -> None:
     async with running_server(ServerKind.NATSFLEET, config=settings) as server, connect_jetstream(server) as js:
         await eventually(lambda: js.try_api("CONSUMER.INFO.KEPT.C"), what="the consumer to be served")
         fill(disk)
-        await js.api("STREAM.MSG.DELETE.KEPT", seq=1)
+        await js.begin_secure_delete("KEPT", 1)
         assert (await js.api("STREAM.PURGE.PURGED"))["purged"] == 300
         await eventually(lambda: not any(map(is_large, disk.glob("js/*/streams/2/*"))), what="the purge to free space")
         fill(disk)

@@ -154,6 +154,16 @@ class JetStreamClient:
 
         await eventually(is_stored, within_s=within_s, what=f"{count} messages in {stream}")
 
+    async def begin_secure_delete(self, stream: str, seq: int) -> None:
+        """Delete a message securely, without waiting for the response, which follows the erasure."""
+        await self.client.publish(f"$JS.API.STREAM.MSG.DELETE.{stream}", json.dumps({"seq": seq}).encode())
+
+        async def is_deleted() -> bool:
+            response = await self.api_unchecked(f"STREAM.MSG.GET.{stream}", seq=seq)
+            return bool(response.get("error", {}).get("err_code") == 10037)
+
+        await eventually(is_deleted, what=f"the deletion of message {seq}")
+
     async def create_stream_when_ready(self, name: str, **config: Any) -> None:
         """Create a stream, retrying until the cluster has enough nodes for it."""
         config = {"name": name, "subjects": [f"{name}.>"], **config}

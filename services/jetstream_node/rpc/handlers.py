@@ -28,6 +28,7 @@ from services.shared.engine.operations import (
     GroupStatus,
     GroupStatuses,
     Inspect,
+    IsErased,
     Status,
     StreamSizes,
     StreamStates,
@@ -38,6 +39,9 @@ from services.shared.wire.times import rfc3339
 
 LIMITS_COMMIT_S: Final = 3.0
 """A consumer waits this long for new `consumer_limits`, so its client still gets an answer within five seconds."""
+ERASURE_WAIT_S: Final = 1.0
+"""How long a node waits for an erasure before it says that it has not finished."""
+ERASURE_POLL_S: Final = 0.03
 _PROBLEMS_OF_CONTENT: Final = ("damaged", "read_errors", "stopped")
 
 
@@ -76,6 +80,14 @@ class RpcHandlers:
         problems = await self._store.operate(Inspect())
         voting = {group for group, status in statuses.items() if status.is_voter}
         return frozenset(group for group in voting if problems.get(group) not in _PROBLEMS_OF_CONTENT)
+
+    async def wait_erased(self, erasure: messages.Erasure) -> bool:
+        """Return whether no file of this node has the deleted messages, after a short wait for that."""
+        with trio.move_on_after(ERASURE_WAIT_S):
+            while not await self._store.operate(IsErased(erasure.group, erasure.index)):
+                await trio.sleep(ERASURE_POLL_S)
+            return True
+        return False
 
     async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
         """Execute a call for several streams that this node leads. The result omits those that were deleted."""

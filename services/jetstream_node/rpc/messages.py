@@ -65,6 +65,13 @@ class IntactReplicas(Struct, frozen=True):
     groups: frozenset[int]
 
 
+class Erasure(Struct, frozen=True):
+    """The secure deletes of a group up to a log index."""
+
+    group: int
+    index: int
+
+
 class Usage(Struct, frozen=True):
     """The stored bytes and the consumer count of one replica."""
 
@@ -172,7 +179,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
     serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. That field comes with
     a call for no groups, and so do `wants_disk`, which asks for the `DiskSpace`, `intact_among`, which asks for the
-    `IntactReplicas`, and `restore`.
+    `IntactReplicas`, `erasure`, which `hosts` answer with whether they have finished it, and `restore`.
 
     With `accepts_busy`, a leader says each second that it is still working.
     """
@@ -184,6 +191,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     totals_of: str | None = None
     wants_disk: bool = False
     intact_among: list[int] | None = None
+    erasure: Erasure | None = None
     restore: RestoreNotice | None = None
     accepts_busy: bool = False
     meta_index: int = field(name="at")

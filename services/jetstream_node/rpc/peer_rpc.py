@@ -20,6 +20,7 @@ from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.rpc.messages import (
     Commit,
     DiskSpace,
+    Erasure,
     GetTerm,
     GetUsage,
     IntactReplicas,
@@ -49,6 +50,8 @@ GATHER_TIMEOUT_S: Final = 4.0
 GATHER_RETRY_DELAYS_S: Final = (0.02, 0.05, 0.13)
 """A transfer leaves a group without a leader for a few milliseconds."""
 REMOVAL_TIMEOUT_S: Final = 1.0
+ERASURE_TIMEOUT_S: Final = 30.0
+"""How long the response to a secure delete waits for the files."""
 BUSY_TIMEOUT_S: Final = 120.0
 """How long a request waits for a leader that removes millions of messages."""
 CONFIRM_TIMEOUT_S: Final = 0.5
@@ -222,6 +225,37 @@ class PeerRpc:
         peers = [node_id for node_id in self._online_peers() if node_id in hosts]
         request = replace(self._envelope(), removed_group=group, hosts=peers)
         await self._request(request, count=len(peers), timeout_s=REMOVAL_TIMEOUT_S)
+
+    async def wait_erased(self, erasure: Erasure) -> bool:
+        """Wait until no online host of a stream has its securely deleted messages in a file. Return False on a timeout."""
+        with trio.move_on_after(ERASURE_TIMEOUT_S):
+            await self._poll_erased(erasure)
+            return True
+        return False
+
+    async def _poll_erased(self, erasure: Erasure) -> None:
+        finished: set[int] = set()
+        while (assignment := self._meta.machine.by_group.get(erasure.group)) is not None:
+            waiting = {host for host in assignment.hosts if self._nodes.is_online(host)} - finished
+            if not waiting:
+                return
+            if self._file.node_id not in waiting:
+                finished |= await self._find_erased(erasure, hosts=waiting)
+            elif await self._server.wait_erased(erasure):
+                finished.add(self._file.node_id)
+
+    async def _find_erased(self, erasure: Erasure, *, hosts: set[int]) -> set[int]:
+        """Return the hosts that have finished. One of release 1.2.0 cannot tell, and is not waited for."""
+        responses = await self._request(
+            replace(self._envelope(), groups=[], call=GetUsage(), erasure=erasure, hosts=sorted(hosts)),
+            count=len(self._online_peers()),
+            timeout_s=GATHER_TIMEOUT_S,
+            expect_more=lambda responses: not hosts <= {each.sender for each in decode_responses(responses)},
+        )
+        answers = [each for each in decode_responses(responses) if each.sender in hosts and each.error is None]
+        if not answers:
+            await trio.sleep(RETRY_S)
+        return {each.sender for each in answers if bytes(each.result) != b"false"}
 
     def _online_peers(self) -> list[int]:
         return [announcement.node_id for announcement in self._nodes.online_nodes()[1:]]

@@ -14,6 +14,7 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.handlers import RpcHandlers
 from services.jetstream_node.rpc.messages import (
     DiskSpace,
+    Erasure,
     IntactReplicas,
     RequestFailure,
     Rpc,
@@ -134,6 +135,8 @@ class RpcServer:
             return self._succeed(await self.measure_disk())
         if request.intact_among is not None:
             return self._succeed(await self.find_intact(request.intact_among))
+        if request.erasure is not None and local_id in request.hosts:
+            return self._succeed(await self.wait_erased(request.erasure))
         if request.restore is not None:
             self._nursery.start_soon(self._follow_restore, request.restore)
         if request.groups is not None:
@@ -150,6 +153,9 @@ class RpcServer:
 
     async def find_intact(self, groups: Sequence[int]) -> IntactReplicas:
         return IntactReplicas(self._leaders.local_id, await self._handlers.find_intact(groups))
+
+    async def wait_erased(self, erasure: Erasure) -> bool:
+        return await self._handlers.wait_erased(erasure)
 
     async def _call(self, group: int, request: RpcRequest, data: bytes) -> RpcResponse | None:
         knows_successor = self._leaders.leader_of(group) not in (0, self._leaders.local_id)

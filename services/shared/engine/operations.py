@@ -602,6 +602,13 @@ class IsClockChecked(Operation[bool], frozen=True):
     peers: int
 
 
+class IsErased(Operation[bool], frozen=True):
+    """Gets whether a replica has applied `index`, and no file has a message that it has securely deleted."""
+
+    group: int
+    index: int
+
+
 class DiskWaits(Operation[DiskWaitTotals], frozen=True):
     """Gets how long background reads and writes have waited for a thread."""
 

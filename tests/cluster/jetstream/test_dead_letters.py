@@ -153,7 +153,7 @@ async def test_replay_after_a_secure_delete_reports_no_corruption(fleet, js):
     async with jetstream_client(fleet["n1"], "app") as restarted:
         await restarted.wait_for_messages("JOBS", 2)
         await respond(restarted, b"+TERM")
-        await restarted.api("STREAM.MSG.DELETE.JOBS", seq=1)
+        await restarted.begin_secure_delete("JOBS", 1)
     fleet.restart("n1")
     async with jetstream_client(fleet["n1"], "app") as restarted:
         await restarted.wait_for_messages("JOBS", 1)

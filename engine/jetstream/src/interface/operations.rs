@@ -215,6 +215,11 @@ pub enum Operation {
     IsClockChecked {
         peers: u32,
     },
+    /// Gets whether a replica has applied `index`, and no file has a message that it has securely deleted.
+    IsErased {
+        group: u32,
+        index: u64,
+    },
     /// Gets how long background reads and writes have waited for a thread.
     DiskWaits {},
     /// Gets the bytes in this node's replicas, by each account that has any.
@@ -246,6 +251,7 @@ pub enum OperationReply {
     NearQuotas(Vec<QuotaUse>),
     ClockProblem(String),
     IsClockChecked(bool),
+    IsErased(bool),
     DiskWaits(DiskWaitTotals),
     LocalUsage(BTreeMap<u32, StoredBytes>),
     StreamSizes(BTreeMap<u32, u64>),

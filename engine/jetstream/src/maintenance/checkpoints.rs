@@ -41,6 +41,10 @@ const OVERDUE_NS_MAX: u64 = 10_000_000_000;
 const RUNNING_MAX: usize = 16;
 /// Interval between space reclamation passes.
 const RECLAIM_NS: u64 = 1_000_000_000;
+/// A client waits for its secure delete, so the passes after one start at this interval. They slow down with its age,
+/// because a catch-up or a full disk can delay it for long.
+const ERASING_NS_MIN: u64 = 20_000_000;
+const ERASING_AGE_DIVISOR: u64 = 8;
 /// Bytes released from the reserve for a checkpoint that will free space or advance a secure delete.
 const RELEASED_BYTES: u64 = 2 << 20;
 
@@ -74,6 +78,10 @@ pub(crate) struct Checkpoints {
     with_garbage: BTreeSet<u32>,
     /// The last entry that erased a message, by group, while the WAL still needs it or a block still has the message.
     erased: BTreeMap<u32, u64>,
+    /// The groups whose erased messages are left only in the WAL: until the next flush, and until the running one ends.
+    awaiting_flush: BTreeSet<u32>,
+    in_flush: BTreeSet<u32>,
+    last_erased_ns: Option<u64>,
     /// A file that exists from an erasure until the WAL is replaced, so that the work resumes after a restart.
     marker: PathBuf,
     is_marked: bool,
@@ -82,6 +90,7 @@ pub(crate) struct Checkpoints {
     pub(super) rewrites: Rewrites,
     /// Another pass of `reclaim` is needed.
     must_reclaim: bool,
+    reclaim_due_ns: u64,
     /// The results of the latest disk measurement.
     wal_size: WalSize,
     is_disk_full: bool,
@@ -107,12 +116,16 @@ impl Checkpoints {
             failed: BTreeSet::new(),
             with_garbage: BTreeSet::new(),
             erased: BTreeMap::new(),
+            awaiting_flush: BTreeSet::new(),
+            in_flush: BTreeSet::new(),
+            last_erased_ns: None,
             marker,
             is_marked,
             must_flush: is_marked,
             is_flushing: false,
             rewrites: Rewrites::new(signals.clone()),
             must_reclaim: true,
+            reclaim_due_ns: 0,
             wal_size,
             is_disk_full: false,
             signals,
@@ -127,6 +140,15 @@ impl Checkpoints {
         }
     }
 
+    /// Brings the next pass forward for a new secure delete.
+    fn hasten_reclaim(&mut self) {
+        let now_ns = self.clock.elapsed_ns();
+        self.last_erased_ns = Some(now_ns);
+        self.reclaim_due_ns = self.reclaim_due_ns.min(now_ns + ERASING_NS_MIN);
+        self.must_reclaim = true;
+        self.signals.raise(Event::Queued(Queue::Reclamation));
+    }
+
     /// Resumes the rewrites and secure deletes of a newly opened stream. A secure delete that has only the WAL left is
     /// assumed to belong to it.
     pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64, is_erasing: bool) {
@@ -135,6 +157,14 @@ impl Checkpoints {
             self.reclaim_soon();
         }
         self.on_changed(group);
+    }
+
+    /// Returns whether a replica has applied `index`, and no file has a message that it has securely deleted.
+    pub(crate) fn is_erased(&self, replicas: &Replicas, group: u32, index: u64) -> bool {
+        let Some(stream) = replicas.get(group).map(Replica::stream) else { return false };
+        let is_in_wal =
+            self.erased.contains_key(&group) || self.awaiting_flush.contains(&group) || self.in_flush.contains(&group);
+        stream.applied() >= index && !stream.store().is_erasing() && !is_in_wal
     }
 
     /// Has a stream searched for blocks to compact or compress.
@@ -166,7 +196,7 @@ impl Checkpoints {
         if replica.stream_mut().take_erased() {
             self.erased.insert(group, replica.stream().applied());
             self.mark();
-            self.reclaim_soon();
+            self.hasten_reclaim();
         }
         if replica.stream_mut().take_converted() {
             self.enqueue([group]);
@@ -288,6 +318,9 @@ impl Checkpoints {
             return Event::Queued(Queue::Reclamation).into();
         }
         let (_step, now_ns) = (Activity::Checkpoint.enter(), self.clock.elapsed_ns());
+        if now_ns < self.reclaim_due_ns {
+            return Event::Queued(Queue::Reclamation).or_until(self.reclaim_due_ns);
+        }
         self.with_garbage
             .retain(|&group| replicas.get(group).is_some_and(|replica| replica.stream().garbage_bytes() > 0));
         let is_worthwhile = |replica: &Replica| {
@@ -298,24 +331,32 @@ impl Checkpoints {
         self.queued.extend(self.with_garbage.iter().filter(should_reclaim));
         self.queued.append(&mut self.failed);
 
-        let erasing = self.erased.len();
         self.erased.retain(|&group, index| {
-            raft.status(group, now_ns).is_some_and(|view| view.compacted < *index)
-                || replicas.get(group).is_some_and(|replica| replica.stream().store().is_erasing())
+            let needs_checkpoint = raft.status(group, now_ns).is_some_and(|view| view.compacted < *index)
+                || replicas.get(group).is_some_and(|replica| replica.stream().store().is_erasing());
+            if !needs_checkpoint {
+                self.awaiting_flush.insert(group);
+            }
+            needs_checkpoint
         });
-        self.must_flush |= self.erased.len() < erasing;
+        self.must_flush |= !self.awaiting_flush.is_empty();
         self.queued.extend(self.erased.keys());
 
         raft.files().needs_space = self.is_disk_full;
         let was_flushing = std::mem::replace(&mut self.is_flushing, raft.is_flushing());
         let is_oversized = !was_flushing && raft.files().bytes() > 2 * self.wal_size.bytes() && !raft.is_retaining();
+        if !self.is_flushing && !raft.files().is_removing() {
+            self.in_flush.clear();
+        }
         if !self.is_flushing && (std::mem::take(&mut self.must_flush) || is_oversized) {
             raft.files().set_recycling(false);
             raft.flush_wal(now_ns);
             self.is_flushing = true;
+            self.in_flush.append(&mut self.awaiting_flush);
         }
         raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
-        let is_wal_erasing = self.is_flushing || self.is_marked && raft.files().is_removing();
+        let is_wal_erasing =
+            self.is_flushing || !self.in_flush.is_empty() || self.is_marked && raft.files().is_removing();
         self.must_reclaim = is_wal_erasing || !self.queued.is_empty();
         self.signals.raise(Event::Queued(Queue::Checkpoints));
         if self.is_marked && !is_wal_erasing && self.erased.is_empty() && all_open {
@@ -325,7 +366,10 @@ impl Checkpoints {
                 self.events.warn(format!("{} cannot be removed: {error}", self.marker.display()));
             }
         }
-        Wait::until(now_ns + RECLAIM_NS)
+        let erasing_since_ns = self.last_erased_ns.filter(|_| is_wal_erasing || !self.erased.is_empty());
+        let interval_ns = erasing_since_ns.map_or(RECLAIM_NS, |since_ns| (now_ns - since_ns) / ERASING_AGE_DIVISOR);
+        self.reclaim_due_ns = now_ns + interval_ns.clamp(ERASING_NS_MIN, RECLAIM_NS);
+        Event::Queued(Queue::Reclamation).or_until(self.reclaim_due_ns)
     }
 
     fn mark(&mut self) {

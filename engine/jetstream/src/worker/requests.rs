@@ -254,6 +254,9 @@ impl StreamWorker {
             Operation::IsClockChecked { peers } => {
                 return reply(OperationReply::IsClockChecked(self.node_clock.is_checked(peers as usize)))
             }
+            Operation::IsErased { group, index } => {
+                return reply(OperationReply::IsErased(self.checkpoints.is_erased(&self.replicas, group, index)))
+            }
             Operation::DiskWaits {} => return reply(OperationReply::DiskWaits(disk_waits())),
             Operation::LocalUsage {} => {
                 return reply(OperationReply::LocalUsage(self.replicas.quotas().local_usage().collect()))

@@ -62,6 +62,8 @@ class Request(Struct, frozen=True, kw_only=True):
     reply: bytes = b""
     is_granted: bool = False
     """The system account has sent it on behalf of `account`, under `fleet { backup_grant }`."""
+    unlock: Callable[[], None] = lambda: None
+    """Lets the stream's next change begin. A handler calls it if its change is made and it only waits to respond."""
 
     @property
     def now(self) -> str:

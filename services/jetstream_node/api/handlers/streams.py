@@ -41,7 +41,7 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.sources import list_sources
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.operations import ConfirmLeadership
+from services.shared.engine.operations import ConfirmLeadership, GroupStatus
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _MUTUALLY_EXCLUSIVE: Final = (
@@ -323,7 +323,7 @@ class StreamHandlers:
         return FoundMessage(message)
 
     async def delete_message(self, request: Request) -> Success:
-        """Delete one message."""
+        """Delete one message. A secure delete succeeds once the message is in no file of an online node."""
         self._check_assigned(request)
         if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
@@ -338,4 +338,12 @@ class StreamHandlers:
         except ApiError as error:
             error.is_error = False
             raise
+        if not params.no_erase:
+            request.unlock()
+            status = await self._store.operate(GroupStatus(stream.group))
+            if not await self._rpc.wait_erased(messages.Erasure(stream.group, status.applied)):
+                raise ApiError(
+                    ErrorCode.MESSAGE_DELETE_FAILED,
+                    "the message is deleted, but a file still has it; the server goes on erasing it",
+                )
         return Success()

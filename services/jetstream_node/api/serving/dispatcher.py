@@ -57,6 +57,8 @@ class ApiCall(Struct):
     """Unless this is 0, a router waits for it when the request is finished."""
     received_at: float = 0.0
     """The trio time of its admission."""
+    unlock: Callable[[], None] = lambda: None
+    """See `Request.unlock`."""
 
     @property
     def is_sole(self) -> bool:
@@ -90,6 +92,7 @@ class ApiCall(Struct):
             headers=event.headers,
             reply=event.reply,
             is_granted=self.is_granted,
+            unlock=self.unlock,
         )
 
 

@@ -197,6 +197,7 @@ class ApiServer:
     def _send_receipt(self, call: ApiCall) -> None:
         if call.receipt:
             self._claims.send_receipt(call.receipt)
+            call.receipt = 0
 
     def _count_answered(self, group: int) -> None:
         self._in_flight[group] -= 1
@@ -326,6 +327,11 @@ class ApiServer:
         self._finish(call, response)
 
     async def _handle_locked(self, call: ApiCall, lock: StreamLock) -> None:
+        def unlock() -> None:
+            lock.release()
+            self._send_receipt(call)
+
+        call.unlock = unlock
         async with lock:
             await self._handle(call)
 
