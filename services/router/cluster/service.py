@@ -166,8 +166,9 @@ class ClusterService:
     def _ask_for_interest(self, mesh: Mesh) -> bool:
         """Return whether every route to a natsfleet node is up and has answered a PING, and ping those that have not."""
         peers = [peer for peer in mesh.peers if peer.info.follows_claims]
-        views = self._engine.connections([peer.cid for peer in peers]) if peers else []
-        for cid in (silent := [view.cid for view in views if not view.rtt_ns]):
+        answered = {view.cid for view in self._engine.routes() if view.rtt_ns}
+        silent = [peer.cid for peer in peers if peer.cid not in answered]
+        for cid in silent:
             self._engine.measure_rtt(cid)
         return not silent and all(mesh.has_all_routes(peer.info.server_id) for peer in peers)
 

@@ -134,6 +134,22 @@ async def test_further_router_serves_no_client_before_it_has_the_interest_of_the
             assert (await clients[1].expect_message()).subject == "service"
 
 
+@pytest.mark.parametrize("routers", [1, 2])
+async def test_starting_node_has_all_interest_of_its_peer_before_it_serves(routers: int) -> None:
+    subjects = [b"service.%d" % number for number in range(20_000)]
+    async with running_server(ServerKind.NATSFLEET, config=cluster_config()) as peer, connected_client(peer) as service:
+        await service.send(b"".join(b"SUB %b %b\r\n" % (subject, subject) for subject in subjects))
+        await service.ping_pong()
+        config = f"fleet {{ routers: {routers} }}\n" + cluster_config(routes=(peer.port("cluster"),))
+        async with (
+            running_server(ServerKind.NATSFLEET, config=config) as server,
+            connected_client(server, headers=True, no_responders=True) as client,
+        ):
+            requests = b"".join(b"PUB %b reply 0\r\n\r\n" % subject for subject in subjects[::200])
+            await client.send(b"SUB reply 1\r\n" + requests)
+            await client.ping_pong()  # A "no responders" would precede the PONG.
+
+
 async def test_all_routers_join_cluster() -> None:
     async with (
         running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG + cluster_config()) as server,
