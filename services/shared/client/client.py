@@ -265,7 +265,10 @@ class Client:
         if item.operation == b"PING" and self._connection is not None:
             self._connection.write(b"PONG\r\n")
         elif item.operation == b"PONG" and self._flushes:
-            self._flushes.popleft().add(Message("", "", b"", b""))
+            flush = self._flushes.popleft()
+            # The refusal of its message comes before the PONG.
+            if flush.is_unanswered:
+                flush.add(Message("", "", b"", b""))
         elif item.operation == b"INFO":
             info = decode_json(item.line.removeprefix(b"INFO"), ServerInfo)
             self._discover(info)
