@@ -20,6 +20,7 @@ from services.shared.config import options
 from services.shared.config.errors import ValidationError
 from services.shared.config.flags.apply import apply_flags
 from services.shared.config.flags.overrides import FlagOverrides
+from services.shared.config.options import fields
 from services.shared.config.options.node import Options
 from tests.kit.attribute_reads import find_attribute_reads
 
@@ -89,6 +90,8 @@ def unread() -> frozenset[str]:
 def records() -> Iterator[type]:
     """Yield all option record classes."""
     for found in iter_modules(options.__path__, f"{options.__name__}."):
+        if found.name == fields.__name__:
+            continue  # Its classes describe options.
         for value in vars(import_module(found.name)).values():
             if isinstance(value, type) and value.__module__ == found.name:
                 yield value

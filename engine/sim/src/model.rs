@@ -88,7 +88,10 @@ impl Model {
         let is_reserved = [&b"_R_."[..], b"_GR_.", b"$JS."].iter().any(|reserved| reply.starts_with(reserved));
         let may_publish_reply = client.can_publish(reply) && !reply.starts_with(b"$NRG.");
         let is_protected = reply.starts_with(b"$") && client.permissions.is_some();
-        if is_reserved || (is_protected && !may_publish_reply) {
+        // An importer gets the reply subject too, and the client cannot publish to it there.
+        let is_import = |each: &StreamImport| each.exporter == account && subject::matches(&each.subject, subject);
+        let is_imported = !has_empty_token(subject) && self.imports.iter().any(is_import);
+        if is_reserved || (is_protected && !may_publish_reply) || (is_imported && reply.starts_with(b"$")) {
             let text = format!("Permissions Violation for Publish with Reply of {}", quote(reply));
             plan.before.push(err(&text));
             plan.violations.push((Violation::Reply, reply.clone(), Vec::new()));

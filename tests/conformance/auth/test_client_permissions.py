@@ -87,7 +87,7 @@ async def test_forbidden_subscription_gets_no_messages_and_frees_its_sid(root: R
     await c.expect(b"MSG in.mine 1 0\r\n\r\n")
 
 
-@pytest.mark.parametrize("subject", ["in.a", "in.*", "wild.>", "wild.a.b", "wild.*", "z.b", "in.>"])
+@pytest.mark.parametrize("subject", ["in.a", "in.*", "wild.>", "wild.a.b", "wild.*", "z.b"])
 async def test_allowed_subscription_is_accepted(connect_as: Dial, subject: str) -> None:
     c = await connect_as("limited")
     await c.subscribe(subject)

@@ -30,10 +30,10 @@ CASES = [
     ('leafnodes { listen: "127.0.0.1:-1", advertise: "a:b:1" }', "", "too many colons"),
     (f"jetstream {{ store_dir: $FOLDER/js }}\n{CLUSTER}", "", "requires `server_name`"),
     (f"jetstream {{ store_dir: $FOLDER/js }}\n{CLUSTER}", "--name n", ""),
-    # An earlier block that only the router finds invalid is left out, and an error in the last one is not.
-    ('leafnodes { listen: "127.0.0.1:-1", advertise: "a:b:1" }\nleaf {}', "", ""),
+    # An error counts in each of several blocks.
+    ('leafnodes { listen: "127.0.0.1:-1", advertise: "a:b:1" }\nleaf {}', "", "too many colons"),
     ('leaf { no_advertise: false }\nleafnodes { listen: "127.0.0.1:-1", advertise: "a:b:1" }', "", "too many colons"),
-    ("fleet { client_token: t }\nfleet {}", "--user u --pass p", ""),
+    ("fleet { client_token: t }\nfleet {}", "--user u --pass p", "Cannot have a user/pass and token"),
     ("debug: false", "--tls", "TLS Server certificate must be present"),
 ]
 

@@ -69,8 +69,7 @@ def test_reference_follows_the_code(tmp_path) -> None:
     copy_sources(tmp_path, with_engine=True)
     config = tmp_path / "services/shared/config"
     replace_text(config / "schema/fleet.py", "ROUTERS_MAX: Final = 64", "ROUTERS_MAX: Final = 77")
-    replace_text(config / "options/node.py", "routers: int = 1", "routers: int = 3")
-    replace_text(config / "reload/diff.py", "str(options.fleet.routers)", '""')
+    replace_text(config / "options/node.py", 'parse_routers", Restart())] = 1', 'parse_routers", Logged())] = 3')
     replace_text(tmp_path / "services/tools/upgrade/app.py", "default=600", "default=45")
     replace_text(tmp_path / "services/monitor/metrics/native.py", '{"path": path}', '{"page": path}')
     result = generate(tmp_path, "--check")
@@ -86,7 +85,7 @@ def test_reference_follows_the_code(tmp_path) -> None:
 def test_option_without_a_description_fails_the_check(tmp_path) -> None:
     copy_sources(tmp_path, with_engine=True)
     options = tmp_path / "services/shared/config/options/node.py"
-    options.write_text(re.sub(r'(?s)(    routers: int = 1\n)    """.*?"""\n', r"\1", options.read_text()))
+    options.write_text(re.sub(r'(?s)(    routers: [^\n]*\n)    """.*?"""\n', r"\1", options.read_text()))
     result = generate(tmp_path, "--check")
     assert result.returncode == 1
     assert "give the field FleetOptions.routers a docstring" in result.stderr

@@ -37,7 +37,7 @@ async def test_a_start_and_a_reload_open_one_batch_per_turn():
         opened.append((turns.count, assignment.group))
         raise ApiError(ErrorCode.STREAM_CREATE_FAILED, "damaged")
 
-    account = SimpleNamespace(name="A", limits=object())
+    account = SimpleNamespace(name="A", is_removed=False, limits=object())
     stream = SimpleNamespace(name="S", config=machine.by_group[GROUPS[0]].config)
     reconciler = Reconciler(
         machine,
