@@ -87,8 +87,10 @@ class WorkerEvents:
                 self._transfers.on_change(group, is_active=is_active)
             case TransferSettled(group):
                 self._transfers.on_settled(group)
-            case MembershipChanged(group, change_index, _):
-                if group != META:
+            case MembershipChanged(group, change_index, nodes):
+                if group == META:
+                    self._leaders.end_admission(nodes)
+                else:
                     self._reconciler.on_membership_change(group, change_index)
             case IncidentReported(group, incident):
                 self._on_incident(group, incident)

@@ -13,6 +13,8 @@ STEP_DOWN_MEMORY_NS: Final = 4_000_000_000
 """How long a former leader remembers its step-down. No request waits longer."""
 TRANSFER_TIMEOUT_S: Final = 0.5
 """Maximum time for which a leader holds back new requests during a leadership transfer."""
+ADMISSION_TIMEOUT_S: Final = 3.0
+"""Maximum time for which a response waits until new nodes vote in the meta group."""
 
 
 def epoch(term: int) -> int:
@@ -36,6 +38,8 @@ class LeaderTracker:
         """Their times, oldest first. An entry outlives the replica, because earlier requests may still be queued."""
         self._terms: dict[int, int] = {}
         self._transferring: set[int] = set()
+        self._joining: set[int] = set()
+        """The nodes that this node has admitted as the meta leader, and that do not vote in the meta group yet."""
         self._signals = GroupSignals()
 
     def update(self, group: int, leader: int, *, term: int) -> None:
@@ -109,6 +113,20 @@ class LeaderTracker:
         """Record that a transfer has failed."""
         self._transferring.discard(group)
         self._signals.notify(group)
+
+    def begin_admission(self, node_id: int) -> None:
+        """Record that a new node can get replicas, although it does not vote in the meta group yet."""
+        self._joining.add(node_id)
+
+    def end_admission(self, voters: Collection[int]) -> None:
+        """Record that these nodes vote in the meta group."""
+        self._joining.difference_update(voters)
+        self._signals.notify(META)
+
+    async def wait_admitted(self, nodes: Collection[int]) -> None:
+        """Wait until these nodes vote in the meta group. One that does not in time delays no later request."""
+        await self._signals.wait_for(META, lambda: self._joining.isdisjoint(nodes), timeout_s=ADMISSION_TIMEOUT_S)
+        self._joining.difference_update(nodes)
 
     def is_serving_leader(self, group: int) -> bool:
         """Return whether this node leads the group and is not giving it up."""

@@ -342,6 +342,8 @@ class MetaGroup:
                 ):
                     if announcement.node_id != self._leaders.local_id:
                         self._set_alone(False)
+                        if announcement.node_id not in machine.nodes:
+                            self._leaders.begin_admission(announcement.node_id)
                     await self._meta.commit(entries.PutNode(_build_record(announcement)))
             for node_id in machine.nodes.keys() - {self._leaders.local_id} if standalone else ():
                 await self._meta.commit(entries.RemoveNode(node_id))

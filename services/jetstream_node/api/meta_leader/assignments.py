@@ -172,6 +172,9 @@ class StreamAssigner:
                 await self.delete(stream.assignment)
             raise
         self._advise(account.number, advisories.stream_action(stream.name, "create"))
+        if stream.config.num_replicas > 1:
+            # Until its peers vote, the loss of one node could end the meta group's quorum, and with it the API.
+            await self._leaders.wait_admitted(stream.assignment.peers)
         return info
 
     async def finish_restore(self, account: Account, stream: Stream) -> None:
