@@ -4,6 +4,10 @@ SHELL := /bin/bash
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 CYCLES ?= 3
+# `make faults` and `make oracle` run this percentage of each step, and the seed draws it.
+SHARE ?= 5
+SAMPLE_SEED ?= 1
+STEP_VARIABLES = CYCLES=$(CYCLES) SHARE=$(SHARE) SAMPLE_SEED=$(SAMPLE_SEED) FIRST_SEED=$$((($(SAMPLE_SEED) - 1) * 10000))
 # The only release that upgrades to this build node by node. tests/operations/previous_release.py reads this line.
 PREVIOUS_RELEASE := 29139d09abdeb0f88bc79ece8f3281a2222a7652
 # Not SECONDS, which bash reserves for its own timer.
@@ -28,7 +32,7 @@ RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name '*.toml' \) -print) engine/Cargo.lock
 
-.PHONY: FORCE server up cluster wheel build stages test test-all test-docker test-pythons oracle faults simulate fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE engine-simulators server up cluster wheel build stages test test-all test-docker test-pythons oracle faults simulate fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -147,14 +151,19 @@ test-docker: build tools wheel ## Run the container tests on this host's Docker 
 test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHONS, the first also with the lowest dependencies
 	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
 
+# The engine's simulators, with the flags of the stage `simulation`, so that its build is reused.
+engine-simulators: build
+	. $(BIN)/activate && cargo build --locked --quiet --manifest-path engine/Cargo.toml --config engine/checked.toml --package natsfleet-py --package natsfleet-sim --bin natsfleet-sim-raft
+
 check-steps-of-%: check-prerequisites
+	@test "$(SHARE)" -ge 1 -a "$(SHARE)" -le 100 2>/dev/null || { echo "SHARE must be a percentage from 1 to 100, and is '$(SHARE)'." >&2; exit 2; }
 	@$(PYTHON) .ci/run_steps.py .ci/$*.toml --list $(STEPS) >/dev/null
 
-oracle: check-steps-of-oracle check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it
-	@exec $(BIN)/python .ci/run_steps.py .ci/oracle.toml $(if $(FRESH),--fresh) $(STEPS)
+oracle: check-steps-of-oracle check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies, events and migrations with it. Runs a sample; SHARE=100 runs everything
+	@$(STEP_VARIABLES) exec $(BIN)/python .ci/run_steps.py .ci/oracle.toml $(if $(FRESH),--fresh) $(STEPS)
 
-faults: check-steps-of-faults check-test-prerequisites build tools wheel $(RELEASE_WHEEL) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
-	@CYCLES=$(CYCLES) exec $(BIN)/python .ci/run_steps.py .ci/faults.toml $(if $(FRESH),--fresh) $(STEPS)
+faults: check-steps-of-faults check-test-prerequisites build tools wheel engine-simulators $(RELEASE_WHEEL) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Runs a sample; SHARE=100 runs everything, which takes hours
+	@$(STEP_VARIABLES) exec $(BIN)/python .ci/run_steps.py .ci/faults.toml $(if $(FRESH),--fresh) $(STEPS)
 
 simulate: build ## Run whole clusters on a virtual clock, under faults. SIMULATE_SECONDS=300 is the time, and SEED=1 the first seed
 	@exec $(BIN)/python -m tests.simulator --seed $(SEED) --seconds $(SIMULATE_SECONDS) --jobs $$(nproc)

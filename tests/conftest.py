@@ -17,7 +17,7 @@ from tests.kit.features import FEATURES
 from tests.kit.long_tests import LONG_TESTS
 from tests.kit.mqtt import MqttClients, mqtt_clients
 from tests.kit.raw_client import RawClient, raw_client
-from tests.kit.samples import mark_unsampled
+from tests.kit.samples import keep_share, mark_unsampled
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
 
@@ -42,6 +42,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="server to test: real (nats-server), ours (natsfleet) or both (default)",
     )
     parser.addoption("--docker", action="store_true", help="run containers on a Docker engine instead of the stand-in")
+    parser.addoption("--share", type=int, default=100, metavar="PERCENT", help="run this share of the selected tests")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -83,9 +84,18 @@ def find_server_kinds(value: object) -> set[ServerKind]:
     return {value} if isinstance(value, ServerKind) else set()
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark tests that are parametrized only with nats-server as `real`, add the others, and apply `--server-kind`."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]):
+    """Add the markers before pytest applies `-m`, and draw the share from the tests that it leaves."""
+    add_markers(items)
+    keep_server_kind(config, items)
+    result = yield
+    keep_share(config, items)
+    return result
+
+
+def add_markers(items: list[pytest.Item]) -> None:
+    """Mark tests that are parametrized only with nats-server as `real`, and add the other markers."""
     for item in items:
         for feature, pattern in FEATURES.items():
             if pattern.search(item.nodeid):
@@ -96,6 +106,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if find_server_kinds(parameters) == {ServerKind.NATS_SERVER} and not item.get_closest_marker("mixed"):
             item.add_marker(pytest.mark.real)
     mark_unsampled(items)
+
+
+def keep_server_kind(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Apply `--server-kind`."""
     selected = config.getoption("--server-kind")
     if selected == "both":
         return

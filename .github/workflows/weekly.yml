@@ -36,7 +36,7 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: ./.github/actions/test-tools
       # The limit leaves time for the summary and the upload. The runner itself could not signal root's processes.
-      - run: sudo --preserve-env env "PATH=$PATH" timeout --foreground 340m make ${{ matrix.target }} STEPS=${{ matrix.step }}
+      - run: sudo --preserve-env env "PATH=$PATH" timeout --foreground 340m make ${{ matrix.target }} STEPS=${{ matrix.step }} SHARE=100 SAMPLE_SEED=${{ github.run_number }}
       - uses: actions/upload-artifact@v4
         if: always()
         with:

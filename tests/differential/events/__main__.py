@@ -19,6 +19,7 @@ import trio
 from tests.differential.events.cases import CASES, TOPOLOGIES, Case, Event
 from tests.differential.events.comparison import REFERENCE_RUNS, compare
 from tests.differential.events.verdicts import Finding, Verdict
+from tests.kit.samples import draw_share
 
 
 def _run(case: Case, *, reference_runs: int, is_verbose: bool) -> list[Finding]:
@@ -65,11 +66,14 @@ def main() -> int:
         default=REFERENCE_RUNS,
         help="how often nats-server may run a case that differs (default: %(default)s)",
     )
+    parser.add_argument("--share", type=int, default=100, metavar="PERCENT", help="run this share of the cases")
     parser.add_argument("--verbose", action="store_true", help="print every transcript")
     options = parser.parse_args()
     cases = [case for case in CASES if case.topology.name in options.topology and case.event.value in options.event]
     if not cases:
         parser.error("these events do not occur in these topologies")
+    drawn = draw_share([str(case) for case in cases], options.share)
+    cases = [case for case in cases if str(case) in drawn]
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("fork")) as pool:
         results = list(
             pool.map(partial(_run, reference_runs=options.reference_runs, is_verbose=options.verbose), cases)

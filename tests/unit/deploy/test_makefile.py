@@ -43,6 +43,7 @@ def test_another_system_gets_the_container_command_before_anything_is_built(tmp_
     [
         ("make server PROFILE=fast", "PROFILE must be dev, checked or release"),
         ("make faults STEPS=nonsense", "unknown step 'nonsense'"),
+        ("make faults SHARE=0", "SHARE must be a percentage from 1 to 100, and is '0'"),
         ("make oracle STEPS=nonsense", "unknown step 'nonsense'"),
         ("env WORKERS=-1 .ci/stages unit", "WORKERS must be"),
         (".ci/stages unit", "make build"),
