@@ -23,7 +23,8 @@ from services.shared.backup.plans import STAGING_HEADER, Plan, PlannedConsumer, 
 from services.shared.backup.reader import Batch
 from services.shared.backup.requests import Fragment, ImportBatch
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, StreamInfo, StreamState, retry
+from services.shared.client.jetstream import JetStream, retry
+from services.shared.net.jetstream import StreamInfo, StreamState
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.tools.tasks import Job, open_tasks

@@ -45,10 +45,14 @@ def format_consumer_name(stream: Stream, source: StreamSource, *, account: str, 
     return f"JS_{'SRC' if stream.config.mirror is None else 'MIRROR'}_{stable_id}"
 
 
+def format_api_prefix(source: StreamSource) -> str:
+    """Return what the subjects of the origin's API start with."""
+    return f"{source.external.api}." if source.external.api else API_PREFIX
+
+
 def format_api_subject(source: StreamSource, action: str, *tokens: str) -> str:
     """Return the subject of a `CONSUMER` request to the origin. Empty tokens are left out."""
-    api = f"{source.external.api}." if source.external.api else API_PREFIX
-    return f"{api}CONSUMER.{action}.{'.'.join(filter(None, (source.name, *tokens)))}"
+    return f"{format_api_prefix(source)}CONSUMER.{action}.{'.'.join(filter(None, (source.name, *tokens)))}"
 
 
 def format_opening_subject(source: StreamSource, consumer_name: str) -> str:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 import trio
 from msgspec import Struct
@@ -14,7 +15,7 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.consumer_request import (
     SECOND_NS,
     build_consumer_request,
-    format_api_subject,
+    format_api_prefix,
     format_consumer_name,
     format_opening_subject,
 )
@@ -22,10 +23,13 @@ from services.jetstream_node.sourcing.identity import build_identity_header, mar
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.transport.requester import Requester, generate_token
 from services.shared.engine.queries import SourceView
+from services.shared.net.jetstream import JetStreamApi, Reply
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from services.shared.wire.untrusted_json import InvalidJsonError
+
+T = TypeVar("T")
 
 _SOURCING_UNSUPPORTED: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
 """Error codes returned by older servers that do not support sourcing consumers."""
@@ -64,7 +68,6 @@ class _Delivered(Struct, frozen=True):
 
 
 class _Body(Struct, frozen=True):
-    error: ErrorInfo | None = None
     config: _Config | None = None
     delivered: _Delivered = _Delivered()
     num_pending: int = 0
@@ -120,11 +123,7 @@ class OriginClient:
 
     async def delete_consumer(self, *, timeout_s: float) -> None:
         """Delete the durable consumer, if the origin has one."""
-        try:
-            await self._request(format_api_subject(self.source, "DELETE", self.consumer_name), b"", b"", timeout_s)
-        except ApiError as error:
-            if error.err_code not in (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND):
-                raise
+        await self._api(timeout_s).delete_consumer(self.source.name, self.consumer_name, needs_stream=False)
 
     async def _resume(self, progress: SourceView, timeout_s: float) -> OriginConsumer:
         """Start at the time of the last copied message, which also finds new messages under reused sequences.
@@ -182,7 +181,7 @@ class OriginClient:
     def _describe(self, response: _Response, deliver: str, known_identity: str) -> OriginConsumer:
         config, delivered = response.body.config, response.body.delivered
         if config is None:
-            raise self._invalid_response()
+            raise _build_setup_error(is_mirror=self.is_mirror)
         return OriginConsumer(
             deliver=deliver,
             identity=known_identity if self.is_mirror else response.identity or known_identity,
@@ -193,23 +192,46 @@ class OriginClient:
         )
 
     async def _request(self, subject: str, headers: bytes, body: bytes, timeout_s: float) -> _Response:
-        deadline = trio.current_time() + timeout_s
+        response = await self._api(timeout_s).send(_Body, subject, body, headers=headers)
+        return _Response(response.body, parse_identity(response.headers) or "")
+
+    def _api(self, timeout_s: float) -> JetStreamApi:
         consumer = self.source.consumer.name or self.consumer_name
         scope = f"{self._domain or '_'}.{short_hash(self.account.name)}.{self.source.name}.{consumer}"
+        return _OriginApi(self._requester, self, inbox_scope=scope, timeout_s=timeout_s)
+
+
+class _OriginApi(JetStreamApi):
+    """Sends each request once, because the link paces the attempts."""
+
+    def __init__(self, requester: Requester, origin: OriginClient, *, inbox_scope: str, timeout_s: float) -> None:
+        self._requester = requester
+        self._origin = origin
+        self._inbox_scope = inbox_scope
+        self._timeout_s = timeout_s
+
+    @property
+    def prefix(self) -> str:
+        return format_api_prefix(self._origin.source)
+
+    async def _exchange(self, subject: str, payload: bytes, *, headers: bytes, read: Callable[[Reply], T]) -> T:
+        deadline = trio.current_time() + self._timeout_s
+        account = self._origin.account.number
         message = await self._requester.request_message(
-            self.account.number, subject, body, headers=headers, timeout_s=timeout_s, inbox_scope=scope
+            account, subject, payload, headers=headers, timeout_s=self._timeout_s, inbox_scope=self._inbox_scope
         )
         if message is None or not message.payload:
             await trio.sleep_until(deadline)  # "no responders" arrives at once
             raise NoResponseError
-        try:
-            decoded = decode_json(message.payload, _Body)
-        except InvalidJsonError:
-            raise self._invalid_response() from None
-        if error := decoded.error:
-            raise ApiError(error.err_code, error.description, code=error.code)
-        return _Response(decoded, parse_identity(message.headers) or "")
+        return read(message)
 
-    def _invalid_response(self) -> ApiError:
-        err_code = ErrorCode.MIRROR_SETUP_FAILED if self.is_mirror else ErrorCode.SOURCE_SETUP_FAILED
-        return ApiError(err_code, "invalid consumer create response")
+    def _build_rejection(self, error: ErrorInfo, *, endpoint: str) -> ApiError:
+        return ApiError(error.err_code, error.description, code=error.code)
+
+    def _build_invalid_response(self, error: InvalidJsonError) -> ApiError:
+        return _build_setup_error(is_mirror=self._origin.is_mirror)
+
+
+def _build_setup_error(*, is_mirror: bool) -> ApiError:
+    err_code = ErrorCode.MIRROR_SETUP_FAILED if is_mirror else ErrorCode.SOURCE_SETUP_FAILED
+    return ApiError(err_code, "invalid consumer create response")

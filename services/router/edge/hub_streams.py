@@ -6,11 +6,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, RejectedError, Response, StoreError
+from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError
 from services.shared.config.declared_json import build_api_config
 from services.shared.config.options.declarations import StreamDeclaration
 from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
 
 
 class HubStreamError(StoreError):
@@ -19,11 +18,6 @@ class HubStreamError(StoreError):
     def __init__(self, stream: str, reason: str) -> None:
         super().__init__(f"cannot set up the hub's stream {stream}: {reason}")
         self.stream, self.reason = stream, reason
-
-
-class StreamInfo(Response):
-    config: JsonObject = msgspec.field(default_factory=dict)
-    """Opaque, because an update must return the other settings unchanged."""
 
 
 class _External(msgspec.Struct):
@@ -36,25 +30,15 @@ class _Source(msgspec.Struct):
     external: _External = msgspec.field(default_factory=_External)
 
 
-async def find_stream(client: JetStreamClient, name: str) -> StreamInfo | None:
-    """Raise StoreError unless JetStream tells whether the stream exists."""
-    try:
-        return await client.api(f"STREAM.INFO.{name}", None, StreamInfo)
-    except RejectedError as error:
-        if error.err_code != ErrorCode.STREAM_NOT_FOUND:
-            raise
-        return None
-
-
 async def create_hub_streams(client: JetStreamClient, declarations: Iterable[StreamDeclaration]) -> None:
     """Create those that are missing. Raise StoreError."""
     for each in declarations:
         wanted = build_api_config(each)
         try:
-            if (existing := await find_stream(client, each.name)) is None:
-                await client.api(f"STREAM.CREATE.{each.name}", wanted, Response)
+            if (existing := await client.find_stream(each.name)) is None:
+                await client.call(f"STREAM.CREATE.{each.name}", wanted)
             elif "sources" in wanted and (adapted := _adapt_source(existing.config, wanted)):
-                await client.api(f"STREAM.UPDATE.{each.name}", adapted, Response)
+                await client.call(f"STREAM.UPDATE.{each.name}", adapted)
         except RejectedError as error:
             raise HubStreamError(each.name, str(error)) from None
 

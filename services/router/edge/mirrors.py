@@ -7,8 +7,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.edge.hub_streams import find_stream
-from services.router.jetstream.client import JetStreamClient, RejectedError, Response
+from services.router.jetstream.client import JetStreamClient, RejectedError
 from services.shared.config.units import SECOND
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.wire.edge import format_downward_prefix, format_mirror_consumer
@@ -64,16 +63,12 @@ async def _open(client: JetStreamClient, site: str, allowed: Container[str], bod
         raise RejectedError("the hub's edge block does not let this site mirror the stream")
     if not (choices.deliver_subject.startswith(f"{prefix}.") and is_valid_literal_subject(choices.deliver_subject)):
         raise RejectedError(f"the deliver prefix of this site's mirrors must be {prefix}")
-    if (info := await find_stream(client, stream)) is None:
+    if (info := await client.find_stream(stream)) is None:
         raise RejectedError("stream not found", err_code=ErrorCode.STREAM_NOT_FOUND)
     if info.config.get("retention") != "limits":
         raise RejectedError("a site can mirror only a stream with limits retention, from which reading removes nothing")
     name = format_mirror_consumer(site)
-    try:
-        await client.api(f"CONSUMER.DELETE.{stream}.{name}", None, Response)
-    except RejectedError as error:
-        if error.err_code != ErrorCode.CONSUMER_NOT_FOUND:
-            raise
+    await client.delete_consumer(stream, name)
     config = msgspec.to_builtins(choices) | {
         "name": name,
         "ack_policy": "none",
@@ -85,5 +80,5 @@ async def _open(client: JetStreamClient, site: str, allowed: Container[str], bod
         "metadata": {"_nats.mirror.domain": site},
     }
     payload = msgspec.json.encode({"stream_name": stream, "config": config})
-    found = await client.request(f"{client.api_prefix}CONSUMER.CREATE.{stream}.{name}", payload, timeout_s=TIMEOUT_S)
+    found = await client.request(f"{client.prefix}CONSUMER.CREATE.{stream}.{name}", payload, timeout_s=TIMEOUT_S)
     return MirrorResponse(found[0].headers, found[0].payload) if found else None

@@ -7,9 +7,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.edge.hub_streams import find_stream
-from services.router.jetstream.client import JetStreamClient, RejectedError, Response, StoreError, header, status
-from services.router.jetstream.records import CONFLICTS, PubAck, Record, RecordReader, is_current
+from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError, header, status
+from services.router.jetstream.records import CONFLICTS, Record, RecordReader, is_current
 from services.shared.system.enrolment import SiteRecord
 from services.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_error
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -42,7 +41,7 @@ class SiteRecords:
         self._reader = RecordReader(client, stream=RECORDS_STREAM, prefix=RECORDS_PREFIX)
 
     async def exists(self) -> bool:
-        return await find_stream(self._client, RECORDS_STREAM) is not None
+        return await self._client.find_stream(RECORDS_STREAM) is not None
 
     async def create(self, *, replicas_min: int) -> None:
         """Create the stream with as many replicas as JetStream can place."""
@@ -57,7 +56,7 @@ class SiteRecords:
         }
         for replicas in range(REPLICAS, replicas_min - 1, -1):
             try:
-                await self._client.api(f"STREAM.CREATE.{RECORDS_STREAM}", config | {"num_replicas": replicas}, Response)
+                await self._client.call(f"STREAM.CREATE.{RECORDS_STREAM}", config | {"num_replicas": replicas})
             except RejectedError as error:
                 is_too_many = error.err_code in (ErrorCode.NO_SUITABLE_PEERS, ErrorCode.REPLICAS_NEED_CLUSTER)
                 if is_too_many and replicas > replicas_min:
@@ -76,7 +75,7 @@ class SiteRecords:
     async def read_version(self) -> bytes | None:
         """Return a value that differs after any write or restore, or None if the stream does not answer."""
         request = msgspec.json.encode({"last_by_subj": f"{RECORDS_PREFIX}*"})
-        subject = f"{self._client.api_prefix}DIRECT.GET.{RECORDS_STREAM}"
+        subject = f"{self._client.prefix}DIRECT.GET.{RECORDS_STREAM}"
         found = await self._client.request(subject, request, timeout_s=PROBE_TIMEOUT_S)
         if not found or not is_current(found) or status(found[0]) not in (b"", b"404"):
             return None
@@ -86,7 +85,7 @@ class SiteRecords:
         """Replace the record that has `seq`. Return False if someone else has changed it."""
         headers = b"NATS/1.0\r\nNats-Expected-Last-Subject-Sequence:%d\r\n\r\n" % seq
         try:
-            await self._client.call(RECORDS_PREFIX + record.name, msgspec.json.encode(record), PubAck, headers=headers)
+            await self._client.publish(RECORDS_PREFIX + record.name, msgspec.json.encode(record), headers=headers)
         except RejectedError as error:
             if error.err_code not in CONFLICTS:
                 raise

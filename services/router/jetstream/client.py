@@ -6,18 +6,19 @@ import math
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-import msgspec
 import trio
-from msgspec import Struct
 
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import MqttEngine
+from services.shared.net.jetstream import JetStreamApi, Reply
 from services.shared.net.replies import collect
 from services.shared.net.requester import Requester
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from services.shared.wire.untrusted_json import InvalidJsonError
+
+T = TypeVar("T")
 
 IN_FLIGHT_MAX: Final = 128
 """Requests per account. It keeps a reconnect storm from filling the API queue."""
@@ -40,13 +41,8 @@ class RejectedError(StoreError):
         self.err_code = err_code
 
 
-class Response(Struct):
-    """The part that all API responses and PubAcks have."""
-
-    error: ErrorInfo | None = None
-
-
-_Response = TypeVar("_Response", bound=Response)
+class _NoAnswerError(Exception):
+    """A reply does not settle its request, which is then repeated."""
 
 
 def status(message: Delivery) -> bytes:
@@ -60,9 +56,10 @@ def header(message: Delivery, name: bytes) -> bytes:
     return rest.partition(b"\r\n")[0].strip() if found else b""
 
 
-class JetStreamClient:
+class JetStreamClient(JetStreamApi):
     """Sends requests in one account. It repeats those to JetStream, so they must be idempotent.
 
+    The API's methods raise RejectedError for an error that is not temporary, and StoreError after `timeout_s`.
     The owner passes the deliveries with `tag` to `on_response`. `inbox` is a prefix that is unique to this router.
     """
 
@@ -76,7 +73,7 @@ class JetStreamClient:
         engine.subscribe(account, self._requester.wildcard, tag=tag)
 
     @property
-    def api_prefix(self) -> str:
+    def prefix(self) -> str:
         return "$JS.API."
 
     @property
@@ -135,24 +132,28 @@ class JetStreamClient:
             self._slots.release()
         raise StoreError(f"JetStream did not respond to {subject}, so it is starting or has no quorum")
 
-    async def call(self, subject: str, payload: bytes, kind: type[_Response], *, headers: bytes = b"") -> _Response:
-        """Send an API request or a publish. Raise RejectedError for an error that is not temporary."""
-        responses: list[_Response] = []
+    async def _exchange(self, subject: str, payload: bytes, *, headers: bytes, read: Callable[[Reply], T]) -> T:
+        outcomes: list[T | RejectedError] = []
 
         def is_final(found: list[Delivery]) -> bool:
             try:
-                responses.append(decode_json(found[0].payload, kind))
-            except InvalidJsonError:
-                return False  # a client that subscribes to everything has responded
-            error = responses[-1].error
-            return error is None or (error.code != _TOO_MANY_REQUESTS and error.err_code != ErrorCode.UNAVAILABLE)
+                outcomes.append(read(found[0]))
+            except RejectedError as error:
+                outcomes.append(error)
+            except _NoAnswerError:
+                return False
+            return True
 
         await self.retry(subject, payload, is_final=is_final, headers=headers)
-        if (error := responses[-1].error) is not None:
-            raise RejectedError(error.description, err_code=error.err_code)
-        return responses[-1]
+        (outcome,) = outcomes
+        if isinstance(outcome, RejectedError):
+            raise outcome
+        return outcome
 
-    async def api(self, request: str, body: object, kind: type[_Response]) -> _Response:
-        """Call the JetStream API. `request` is the subject after the prefix."""
-        payload = b"" if body is None else msgspec.json.encode(body)
-        return await self.call(self.api_prefix + request, payload, kind)
+    def _build_rejection(self, error: ErrorInfo, *, endpoint: str) -> Exception:
+        if error.code == _TOO_MANY_REQUESTS or error.err_code == ErrorCode.UNAVAILABLE:
+            return _NoAnswerError(error.description)
+        return RejectedError(error.description, err_code=error.err_code)
+
+    def _build_invalid_response(self, error: InvalidJsonError) -> Exception:
+        return _NoAnswerError(str(error))  # a client that subscribes to everything has responded

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, Response, StoreError, header, status
+from services.router.jetstream.client import JetStreamClient, StoreError, header, status
 from services.shared.engine.events import Delivery
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -24,10 +24,6 @@ class Record(NamedTuple):
     payload: bytes
 
 
-class PubAck(Response):
-    seq: int = 0
-
-
 class RecordReader:
     """A record's name is its subject after `prefix`. Methods raise StoreError."""
 
@@ -37,13 +33,13 @@ class RecordReader:
         self._stream = stream
 
     async def read(self, name: str) -> Record:
-        subject = f"{self._client.api_prefix}DIRECT.GET.{self._stream}.{self.prefix}{name}"
+        subject = f"{self._client.prefix}DIRECT.GET.{self._stream}.{self.prefix}{name}"
         (message,) = await self._client.retry(subject, b"", is_final=is_current)
         return Record(name, 0, b"") if self._is_missing(message) else self._record(message)
 
     async def read_all(self, pattern: str, *, after: int = 0) -> AsyncGenerator[Record, None]:
         """Yield the records that match a pattern and were written after a sequence, oldest first."""
-        subject = f"{self._client.api_prefix}DIRECT.GET.{self._stream}"
+        subject = f"{self._client.prefix}DIRECT.GET.{self._stream}"
         while True:
             request = {
                 "seq": after + 1,

@@ -27,7 +27,7 @@ class Client(JetStreamClient):
         self.settings = settings
 
     @property
-    def api_prefix(self) -> str:
+    def prefix(self) -> str:
         return self.settings.api_prefix
 
     @property

@@ -8,20 +8,17 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import Final
 
-from msgspec import Struct, field
-
-from services.router.jetstream.client import RejectedError, Response
+from services.router.jetstream.client import RejectedError
 from services.router.mqtt.client import Client
 from services.router.mqtt.records import Subscription, digest
 from services.router.mqtt.store import MEMBERS, Fence, SessionStore
 from services.router.mqtt.streams import MESSAGES, MESSAGES_PREFIX
 from services.shared.engine.mqtt import RequestedSubscription
-from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.net.jetstream import ConsumerInfo
 
 SHARED_PREFIX: Final = "shared_"
 _QOS_BITS: Final = 0x03
 _DESCRIPTION_CHARS: Final = 256
-_GONE: Final = (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND)
 
 
 def session_of(consumer: str) -> str:
@@ -35,14 +32,6 @@ def session_token(session_id: int) -> str:
 
 def has_consumer(requested: RequestedSubscription) -> bool:
     return bool(requested.options & _QOS_BITS)
-
-
-class _StorageConfig(Struct):
-    mem_storage: bool = False
-
-
-class _ConsumerInfo(Response):
-    config: _StorageConfig = field(default_factory=_StorageConfig)
 
 
 class Consumers:
@@ -77,10 +66,10 @@ class Consumers:
 
     async def _is_in_memory(self, name: str) -> bool | None:
         try:
-            info = await self._client.api(f"CONSUMER.INFO.{MESSAGES}.{name}", None, _ConsumerInfo)
+            info = await self._client.read(ConsumerInfo, f"CONSUMER.INFO.{MESSAGES}.{name}")
         except RejectedError:
             return None
-        return info.config.mem_storage
+        return bool(info.config.get("mem_storage"))
 
     async def _put(self, subscription: Subscription, *, client_id: str, in_memory: bool) -> None:
         name, settings = subscription.consumer, self._client.settings
@@ -100,7 +89,7 @@ class Consumers:
             **({"filter_subjects": filters} if len(filters) > 1 else {"filter_subject": filters[0]}),
         }
         request = {"stream_name": MESSAGES, "config": config}
-        await self._client.api(f"CONSUMER.CREATE.{MESSAGES}.{name}", request, Response)
+        await self._client.call(f"CONSUMER.CREATE.{MESSAGES}.{name}", request)
 
     async def leave(self, subscription: Subscription, *, fence: Fence) -> None:
         """Delete the subscription's consumer, unless other sessions share it."""
@@ -110,11 +99,7 @@ class Consumers:
                 async for member in members:
                     if member.payload:
                         return
-        try:
-            await self._client.api(f"CONSUMER.DELETE.{MESSAGES}.{subscription.consumer}", None, Response)
-        except RejectedError as error:
-            if error.err_code not in _GONE:
-                raise
+        await self._client.delete_consumer(MESSAGES, subscription.consumer, needs_stream=False)
 
 
 def _member(subscription: Subscription, fence: Fence) -> str:

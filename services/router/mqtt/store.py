@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from services.router.jetstream.client import RejectedError
-from services.router.jetstream.records import CONFLICTS, PubAck, RecordReader
+from services.router.jetstream.records import CONFLICTS, RecordReader
 from services.router.mqtt.client import Client, ConflictError
 from services.router.mqtt.streams import SESSIONS
 from services.shared.wire.lines import encode_line
@@ -75,7 +75,7 @@ class SessionStore(RecordReader):
         self.check_size(payload)
         headers = b"NATS/1.0\r\n" + lines + (b"" if payload else TRANSIENT_TTL) + b"\r\n"
         try:
-            return (await self._client.call(self.prefix + name, payload, PubAck, headers=headers)).seq
+            return (await self._client.publish(self.prefix + name, payload, headers=headers)).seq
         except RejectedError as error:
             if error.err_code in CONFLICTS:
                 raise ConflictError from None

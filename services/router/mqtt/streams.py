@@ -5,11 +5,12 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 
-from services.router.jetstream.client import RejectedError, Response, StoreError
+from services.router.jetstream.client import RejectedError, StoreError
 from services.router.mqtt.client import Client
 from services.shared.config.units import SECOND
+from services.shared.net.jetstream import StreamInfo
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
@@ -35,18 +36,13 @@ class Layout(Struct, frozen=True, kw_only=True):
     domain: str
 
 
-class _AccountInfo(Response):
+class _AccountInfo(Struct):
     domain: str = ""
-
-
-class _StreamInfo(Response):
-    config: dict[str, object] = field(default_factory=dict)
-    """Opaque, because an update must return the settings of any release unchanged."""
 
 
 async def open_streams(client: Client, *, account: str, log: Logger) -> Layout:
     """Raise StoreError if the streams are unavailable."""
-    domain = (await client.api("INFO", None, _AccountInfo)).domain
+    domain = (await client.read(_AccountInfo, "INFO")).domain
     opener = _Opener(client, account, log)
     await opener.open(
         MESSAGES,
@@ -75,15 +71,15 @@ class _Opener:
         subject: str,
         initial: dict[str, object] | None = None,
         required: dict[str, object] | None = None,
-    ) -> _StreamInfo:
+    ) -> StreamInfo:
         """Create a stream with `initial` and `required`, or add `required` to one that already exists."""
         required = required or {}
         try:
-            info = await self._find(name) or await self._create(
+            info = await self._client.find_stream(name) or await self._create(
                 name, {"subjects": [subject], **(initial or {}), **required}
             )
             if any(info.config.get(key) != value for key, value in required.items()):
-                info = await self._client.api(f"STREAM.UPDATE.{name}", info.config | required, _StreamInfo)
+                info = await self._client.read(StreamInfo, f"STREAM.UPDATE.{name}", info.config | required)
         except RejectedError as error:
             raise RejectedError(f"cannot open stream {name}: {error}") from None
         wanted, replicas = self._client.settings.replicas, info.config.get("num_replicas")
@@ -95,23 +91,15 @@ class _Opener:
             )
         return info
 
-    async def _find(self, name: str) -> _StreamInfo | None:
-        try:
-            return await self._client.api(f"STREAM.INFO.{name}", None, _StreamInfo)
-        except RejectedError as error:
-            if error.err_code != ErrorCode.STREAM_NOT_FOUND:
-                raise
-            return None
-
-    async def _create(self, name: str, config: dict[str, object]) -> _StreamInfo:
+    async def _create(self, name: str, config: dict[str, object]) -> StreamInfo:
         failure = RejectedError("no replica count is allowed")
         for replicas in self._client.settings.replicas:
             request = {"name": name, "storage": "file", "num_replicas": replicas, **config}
             try:
-                info = await self._client.api(f"STREAM.CREATE.{name}", request, _StreamInfo)
+                info = await self._client.read(StreamInfo, f"STREAM.CREATE.{name}", request)
             except RejectedError as error:
                 failure = error
-                if error.err_code == ErrorCode.STREAM_NAME_IN_USE and (created := await self._find(name)):
+                if error.err_code == ErrorCode.STREAM_NAME_IN_USE and (created := await self._client.find_stream(name)):
                     return created  # by another router
                 if error.err_code not in _TOO_MANY_REPLICAS:
                     break

@@ -1,7 +1,4 @@
-"""JetStream API client for the operator tools.
-
-Configurations stay plain JSON: they are written back to the source, and a struct would drop the fields it does not know.
-"""
+"""The JetStream client on a client connection, for the operator tools and the console."""
 
 from __future__ import annotations
 
@@ -16,10 +13,10 @@ import msgspec
 
 from services.shared.client.client import Client, RequestError
 from services.shared.client.errors import CommandError
-from services.shared.wire.go_json.fields import JsonObject
+from services.shared.net.jetstream import ConsumerInfo, JetStreamApi, Reply, StreamInfo
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo, SequencePair
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
+from services.shared.wire.jetstream_values import ErrorInfo
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError
 
 T = TypeVar("T")
 FIRST_ANSWER_S: Final = 4.0
@@ -33,77 +30,15 @@ _ARCHIVE_LEVEL: Final = 5
 
 
 class ApiError(CommandError):
-    """The server rejected a request or did not respond. In the second case, `unanswered` says why."""
+    """The server rejected a request, and `rejection` is what it said, or it did not respond, and `unanswered` says why."""
 
-    def __init__(self, text: str, err_code: int, unanswered: RequestError | None = None) -> None:
+    def __init__(
+        self, text: str, err_code: int, unanswered: RequestError | None = None, *, rejection: ErrorInfo | None = None
+    ) -> None:
         super().__init__(text)
+        self.rejection = rejection
         self.unanswered = unanswered
         self.err_code = err_code
-
-
-class StreamState(msgspec.Struct, frozen=True):
-    """A stream's state. `deleted` is filled only if `deleted_details` was requested."""
-
-    messages: int = 0
-    bytes: int = 0
-    first_seq: int = 0
-    last_seq: int = 0
-    num_deleted: int = 0
-    deleted: list[int] = []
-
-
-class _Cluster(msgspec.Struct, frozen=True):
-    name: str = ""
-    raft_group: str = ""
-
-
-class StreamInfo(msgspec.Struct, frozen=True):
-    """A stream's configuration and state."""
-
-    config: JsonObject
-    state: StreamState
-    created: str = ""
-    cluster: _Cluster = _Cluster()
-
-    @property
-    def name(self) -> str:
-        """The stream's name."""
-        return str(self.config["name"])
-
-    @property
-    def has_origin(self) -> bool:
-        """Whether the stream is a mirror or has sources."""
-        return bool(self.config.get("mirror") or self.config.get("sources"))
-
-    @property
-    def changes_by_itself(self) -> bool:
-        """Whether messages are added or removed without client activity, through sourcing, expiry or schedules."""
-        return self.has_origin or any(map(self.config.get, ("max_age", "allow_msg_ttl", "allow_msg_schedules")))
-
-    @property
-    def metadata(self) -> dict[str, str]:
-        """The metadata of the configuration."""
-        return dict(self.config.get("metadata") or {})
-
-
-class ConsumerInfo(msgspec.Struct, frozen=True):
-    """A consumer's configuration and position."""
-
-    name: str
-    config: JsonObject
-    delivered: SequencePair
-    ack_floor: SequencePair
-    num_ack_pending: int = 0
-
-
-class _Response(msgspec.Struct, frozen=True):
-    error: ErrorInfo | None = None
-
-
-class _Page(msgspec.Struct, frozen=True):
-    total: int
-    streams: list[str] | None = None
-    consumers: list[str] | None = None
 
 
 class _ApiInfo(msgspec.Struct, frozen=True):
@@ -115,20 +50,29 @@ class _AccountInfo(msgspec.Struct, frozen=True):
     domain: str = ""
 
 
-class JetStream:
-    """API client for one account on the source or target. Requests are retried during elections and reconnects."""
+class JetStream(JetStreamApi):
+    """Repeats requests during elections and reconnects, except for `request`. Errors call the server `side`.
+
+    Methods raise ApiError, or CommandError for a response that is not from JetStream.
+    """
+
+    response_bytes_max = BULK_BYTES_MAX
 
     def __init__(self, client: Client, *, side: str) -> None:
         self.client = client
         self.side = side
-        self.prefix = client.settings.api_prefix
+        self._prefix = client.settings.api_prefix
         self._account = _AccountInfo()
         self._has_answered = False
+
+    @property
+    def prefix(self) -> str:
+        return self._prefix
 
     def below(self, tokens: str) -> JetStream:
         """Return a client on the same connection whose requests have `tokens` after the API's prefix."""
         other = copy.copy(self)
-        other.prefix += tokens
+        other._prefix += tokens
         return other
 
     @property
@@ -147,42 +91,6 @@ class JetStream:
         is_elsewhere = stream.cluster.name not in ("", info.cluster) and bool(stream.cluster.raft_group or info.cluster)
         return not info.jetstream or info.domain != self._account.domain or is_elsewhere
 
-    async def call(self, endpoint: str, body: object = None) -> bytes:
-        """Send a request and return the raw response. Raise ApiError on failure."""
-        encoded = b"" if body is None else msgspec.json.encode(body)
-        patience_s = RETRY_FOR_S if self._has_answered else FIRST_ANSWER_S
-        return await retry(lambda: self.request(self.prefix + endpoint, encoded), for_s=patience_s)
-
-    async def read(self, kind: type[T], endpoint: str, body: object = None) -> T:
-        """Send a request and decode the response as `kind`. Raise ApiError on failure."""
-        return self.decode(await self.call(endpoint, body), kind)
-
-    async def find(self, kind: type[T], endpoint: str, body: object = None, *, missing: int) -> T | None:
-        """Like `read`, but return None for the error code `missing`."""
-        try:
-            return await self.read(kind, endpoint, body)
-        except ApiError as error:
-            if error.err_code != missing:
-                raise
-        return None
-
-    async def names(self, endpoint: str, **filters: str) -> list[str]:
-        """Collect all pages of a NAMES request. LIST would omit offline streams and consumers."""
-        names: list[str] = []
-        while True:
-            page = await self.read(_Page, endpoint, {"offset": len(names), **filters})
-            names += (items := page.streams or page.consumers or [])
-            if not items or len(names) >= page.total:
-                return names
-
-    async def stream(self, name: str, *, with_deleted: bool = False) -> StreamInfo:
-        """Fetch a stream's info."""
-        return await self.read(StreamInfo, f"STREAM.INFO.{name}", {"deleted_details": with_deleted})
-
-    async def find_stream(self, name: str) -> StreamInfo | None:
-        """Fetch a stream's info, or return None if there is no such stream."""
-        return await self.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
-
     async def consumers(self, stream: str, *, of_sources: bool = False) -> list[ConsumerInfo]:
         """Fetch the consumers of a stream's applications, or else the internal ones of mirrors and sources."""
         items = [
@@ -195,10 +103,6 @@ class JetStream:
             for info in items
             if info and bool(info.config.get("direct") or info.config.get("sourcing")) == of_sources
         ]
-
-    async def delete_consumer(self, stream: str, name: str) -> None:
-        """Delete a consumer if it exists."""
-        await self.find(object, f"CONSUMER.DELETE.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
 
     async def check_import_api(self) -> None:
         """Probe for `STREAM.IMPORT` with a nonexistent stream. Raise CommandError if the server does not support it."""
@@ -221,38 +125,45 @@ class JetStream:
         It is repeated only if a rate limit has kept the server from running it. If the response `is_binary`, only an
         error is JSON.
         """
-        send = partial(self._request_once, subject, body, headers=headers, timeout_s=timeout_s, is_binary=is_binary)
-        return await retry(send, on=ErrorCode.TOO_MANY_REQUESTS)
 
-    async def _request_once(
-        self, subject: str, body: bytes, *, headers: bytes, timeout_s: float, is_binary: bool
-    ) -> bytes:
-        endpoint = subject.removeprefix(self.prefix)
+        def read(reply: Reply) -> bytes:
+            if is_binary and reply.payload[:1] != b"{":
+                return reply.payload
+            return self.check(reply.payload, subject.removeprefix(self.prefix))
+
+        return await self._run_once(subject, body, headers=headers, timeout_s=timeout_s, read=read)
+
+    async def _exchange(self, subject: str, payload: bytes, *, headers: bytes, read: Callable[[Reply], T]) -> T:
+        patience_s = RETRY_FOR_S if self._has_answered else FIRST_ANSWER_S
+        attempt = partial(self._run_once, subject, payload, headers=headers, timeout_s=0, read=read)
+        return await retry(attempt, for_s=patience_s)
+
+    async def _run_once(
+        self, subject: str, payload: bytes, *, headers: bytes, timeout_s: float, read: Callable[[Reply], T]
+    ) -> T:
+        async def attempt() -> T:
+            return read(await self._ask(subject, payload, headers=headers, timeout_s=timeout_s))
+
+        return await retry(attempt, on=ErrorCode.TOO_MANY_REQUESTS)
+
+    async def _ask(self, subject: str, payload: bytes, *, headers: bytes, timeout_s: float) -> Reply:
         try:
-            reply = await self.client.request(subject, body, headers=headers, timeout_s=timeout_s)
+            reply = await self.client.request(subject, payload, headers=headers, timeout_s=timeout_s)
         except RequestError as error:
-            is_first = error.is_transient and not self._has_answered
-            raise ApiError(
-                f"JetStream on the {self.side} did not respond to {endpoint}: {error}"
-                + "; check the domain, and that the account has JetStream" * is_first,
-                ErrorCode.UNAVAILABLE if error.is_transient else ErrorCode.BAD_REQUEST,
-                error,
-            ) from None
+            text = f"JetStream on the {self.side} did not respond to {subject.removeprefix(self.prefix)}: {error}"
+            if not error.is_transient:
+                raise ApiError(text, ErrorCode.BAD_REQUEST, error) from None
+            if not self._has_answered:
+                text += "; check the domain, and that the account has JetStream"
+            raise ApiError(text, ErrorCode.UNAVAILABLE, error) from None
         self._has_answered = True
-        return reply.payload if is_binary and reply.payload[:1] != b"{" else self.check(reply.payload, endpoint)
+        return reply
 
-    def check(self, response: bytes, endpoint: str) -> bytes:
-        """Return a response, or raise ApiError if it is an error."""
-        if response and (api_error := self.decode(response, _Response).error) is not None:
-            raise ApiError(f"the {self.side} rejected {endpoint}: {api_error.description}", api_error.err_code)
-        return response
+    def _build_rejection(self, error: ErrorInfo, *, endpoint: str) -> ApiError:
+        return ApiError(f"the {self.side} rejected {endpoint}: {error.description}", error.err_code, rejection=error)
 
-    def decode(self, response: bytes, kind: type[T]) -> T:
-        """Decode a response as `kind`, or raise CommandError."""
-        try:
-            return decode_json(response, kind, bytes_max=BULK_BYTES_MAX)
-        except InvalidJsonError as error:
-            raise CommandError(f"the {self.side} sent a response that is not from JetStream: {error}") from None
+    def _build_invalid_response(self, error: InvalidJsonError) -> CommandError:
+        return CommandError(f"the {self.side} sent a response that is not from JetStream: {error}")
 
 
 async def retry(

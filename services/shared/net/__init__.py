@@ -1,1 +1,1 @@
-"""Listeners, TLS and layered streams."""
+"""Listeners, TLS, layered streams, and requests over NATS and to JetStream."""

@@ -13,7 +13,8 @@ from typing import Final, TypedDict
 
 from services.shared.backup.plans import Activation
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
+from services.shared.client.jetstream import ApiError, JetStream
+from services.shared.net.jetstream import StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY

@@ -14,7 +14,8 @@ from services.shared.backup.archive import END, encode_entry
 from services.shared.backup.reader import split_batches
 from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, StreamInfo
+from services.shared.client.jetstream import JetStream
+from services.shared.net.jetstream import StreamInfo
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.times import parse_rfc3339_ns
 from services.tools.backup.codec import DamageError

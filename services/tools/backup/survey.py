@@ -12,7 +12,8 @@ import trio
 from services.shared.backup.plans import name_replacement
 from services.shared.client.client import Client
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, StreamInfo, retry
+from services.shared.client.jetstream import ApiError, JetStream, retry
+from services.shared.net.jetstream import StreamInfo
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY

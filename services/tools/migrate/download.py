@@ -19,7 +19,8 @@ from services.shared.backup.consumers import SavedConsumer
 from services.shared.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
 from services.shared.client.client import Inbox, RequestError
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import READER_PREFIX, ApiError, ConsumerInfo, JetStream, StreamInfo
+from services.shared.client.jetstream import READER_PREFIX, ApiError, JetStream
+from services.shared.net.jetstream import ConsumerInfo, StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.tasks import compute, map_at_once

@@ -13,7 +13,8 @@ import trio
 from msgspec.structs import replace
 
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
+from services.shared.client.jetstream import JetStream
+from services.shared.net.jetstream import StreamInfo, StreamState
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json

@@ -8,8 +8,8 @@ from typing import Literal
 import msgspec
 
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import StreamState
 from services.shared.files.atomic_write import write_atomically
+from services.shared.net.jetstream import StreamState
 from services.shared.wire.go_json.fields import JsonObject
 
 

@@ -9,8 +9,9 @@ import msgspec
 
 from services.shared.backup.plans import PlannedStream, PlanRequest, StreamPlan
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
+from services.shared.client.jetstream import JetStream
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.net.jetstream import StreamInfo, StreamState
 from services.shared.wire.jetstream_values import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote

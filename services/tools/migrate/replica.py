@@ -9,8 +9,9 @@ from typing import Final
 from services.shared.backup.archive import encode_entry
 from services.shared.backup.consumers import ConsumerState
 from services.shared.backup.requests import ImportBatch, RemovedRange
-from services.shared.client.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState
+from services.shared.client.jetstream import JetStream
 from services.shared.engine.commands import SequenceRange
+from services.shared.net.jetstream import ConsumerInfo, StreamInfo, StreamState
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import ORDER_KEY, SequencePair

@@ -6,7 +6,8 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from services.shared.client.jetstream import JetStream, StreamInfo
+from services.shared.client.jetstream import JetStream
+from services.shared.net.jetstream import StreamInfo
 from services.shared.wire.go_json.fields import JsonObject
 
 MQTT_PREFIX: Final = "$MQTT_"

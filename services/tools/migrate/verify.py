@@ -9,8 +9,9 @@ from functools import partial
 from typing import Final, NamedTuple, TypedDict
 
 from services.shared.backup.reader import Batch
-from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
+from services.shared.client.jetstream import JetStream
 from services.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
+from services.shared.net.jetstream import StreamInfo, StreamState
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.plurals import counted
 from services.tools.command import progress

@@ -13,8 +13,9 @@ import msgspec
 
 from services.shared.backup.reader import rewrite_messages
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import READER_PREFIX, JetStream, StreamInfo
+from services.shared.client.jetstream import READER_PREFIX, JetStream
 from services.shared.engine.native import drop_origin_identities
+from services.shared.net.jetstream import StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import STAGED_KEY

@@ -28,8 +28,9 @@ from services.monitor.console.login.requests import (
 from services.monitor.console.settings import parse_duration
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
+from services.shared.client.jetstream import ApiError, JetStream
 from services.shared.client.redrive.letters import StoredMessage, get_message
+from services.shared.net.jetstream import StreamInfo
 from services.shared.problems.formatting import format_bytes
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.telemetry.log import Logger

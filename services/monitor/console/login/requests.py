@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from typing import Annotated, Final, TypeAlias
 
-import msgspec
 from msgspec import Meta, Struct
 
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream
+from services.shared.net.jetstream import encode_body
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.jetstream_values import is_valid_name
 
@@ -70,8 +70,7 @@ class Response(Struct, frozen=True):
 
 async def send_once(api: JetStream, endpoint: str, body: object = None) -> Response:
     """Send an API request that is not repeated after a timeout, because it may have taken effect."""
-    encoded = b"" if body is None else msgspec.json.encode(body)
-    return api.decode(await api.request(api.prefix + endpoint, encoded), Response)
+    return api.decode(await api.request(api.prefix + endpoint, encode_body(body)), Response)
 
 
 def explain(error: CommandError, *, is_change: bool) -> str:

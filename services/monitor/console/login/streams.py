@@ -11,7 +11,8 @@ from services.monitor.console.login.messages import find_seq_at
 from services.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
 from services.monitor.console.settings import display_name, kind_of, parse_settings
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
+from services.shared.client.jetstream import JetStream
+from services.shared.net.jetstream import StreamInfo, StreamState
 from services.shared.problems.formatting import format_bytes
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.plurals import counted

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
+from services.shared.client.jetstream import ApiError, JetStream
 from services.shared.client.redrive.letters import Letter, Selection, StoredMessage, get_message, parse_letter
 from services.shared.client.redrive.sender import RejectedError, Sender
+from services.shared.net.jetstream import StreamInfo
 from services.shared.wire.plurals import counted
 
 

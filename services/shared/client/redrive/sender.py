@@ -10,8 +10,9 @@ import msgspec
 
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
+from services.shared.client.jetstream import ApiError, JetStream, retry
 from services.shared.client.redrive.letters import Header, Letter, get_message
+from services.shared.net.jetstream import ConsumerInfo, StreamInfo
 from services.shared.subjects.tokens import matches
 from services.shared.subjects.transform import find_reference
 from services.shared.wire.jetstream_errors import ErrorCode
