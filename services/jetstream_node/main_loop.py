@@ -314,7 +314,7 @@ class JetStreamService:
                 assert_never(command)
 
     def _reload(self, options: Options) -> None:
-        """Apply reloaded log levels, accounts and limits."""
+        """Apply reloaded log levels, accounts, tags and limits."""
         if options.jetstream is None:
             return  # a reload cannot disable JetStream
         resources, accounts = self._core.resources, self._core.registry.accounts
@@ -332,6 +332,8 @@ class JetStreamService:
         self._restrict_reads(restricted_accounts(options))
         self._configure_backups(options)
         self._core.requester.use_scopes = options.feature_flags.js_api_reply_v2
+        self._core.nodes.update_local(tags=options.server_tags)
+        self._monitoring.reload(server_info(options, self._plan.identity))
         self._node.reload(options.jetstream)
         self._subscriptions.configure(options, standalone=self._core.settings.standalone)
         self._configure_declarations(options)

@@ -215,6 +215,7 @@ class Resolver:
                 self._options = command.options
                 self._activator.reload(command.options, command.changes)
                 if not command.only_accounts:
+                    self._reload_reporting(command.options)
                     self._handler = self._make_handler(command.options)
                     self._reload_store(command.options)
                     self._reload_account_server(command.options)
@@ -230,6 +231,11 @@ class Resolver:
                 return
             case _:
                 assert_never(command)
+
+    def _reload_reporting(self, options: Options) -> None:
+        self._log.debug_enabled = options.log.debug
+        self._log.trace_enabled = options.log.trace
+        self._info = server_info(options, self._dialer.identity)
 
     def _reload_account_server(self, options: Options) -> None:
         if self._account_server is None or options.fleet.account_server is None:
@@ -252,6 +258,7 @@ class Resolver:
 
     def _reload_store(self, options: Options) -> None:
         """Reread the directory and merge in the JWTs from the reloaded configuration."""
+        self._store.configure(options.operators.directory)
         try:
             self._store.reload()
         except OSError as error:

@@ -40,6 +40,10 @@ class ClaimsStore:
         self._needs_sync = False
         self.reload()
 
+    def configure(self, directory: ResolverDirectory | None) -> None:
+        """Take a reloaded limit, TTL and kind of delete. A reload cannot change the path or the type."""
+        self._directory = directory
+
     def reload(self) -> None:
         """Reread the directory to pick up external changes. May raise OSError."""
         if self._directory is not None:

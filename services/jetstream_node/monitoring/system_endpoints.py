@@ -81,6 +81,11 @@ class SystemEndpoints:
                 await self.publish_stats()
                 await wait_for_tick(STATS_INTERVAL_S)
 
+    def reload(self, info: ServerInfo) -> None:
+        """Take the tags, metadata and flags of reloaded options. The identity stays as `set_identity` has left it."""
+        current = self._services.info
+        self._services.info = replace(info, id=current.id, name=current.name)
+
     def set_identity(self, identity: Identity) -> None:
         """Subscribe under this server ID. The ID changes when a separately started router restarts."""
         self._repeat_at = 0.0

@@ -54,7 +54,7 @@ class JetStreamOptions(Struct, frozen=True, kw_only=True):
     domain: Annotated[str, Option("domain", "string", Reload.SILENT)] = ""
     """A copy of `Options.js_domain.name`, whose declaration refuses a change."""
     strict: Annotated[bool, Option("strict", "boolean", Reload.OWN_RULE)] = True
-    unique_tag: Annotated[str, Option("unique_tag", "jetstream.parse_unique_tag", Reload.SILENT)] = ""
+    unique_tag: Annotated[str, Option("unique_tag", "jetstream.parse_unique_tag", Restart("JetStreamUniqueTag"))] = ""
     sync_interval_ns: Annotated[
         int, Option("sync sync_interval", "jetstream.parse_sync_interval", Restart("SyncInterval"))
     ] = 0

@@ -127,12 +127,15 @@ def _check_blocks(old: Options, new: Options) -> None:
 
 
 def _check_cluster(old: ClusterOptions | None, options: Options) -> None:
-    """Refuse a changed route listener or a dedicated route for an unknown account."""
+    """Refuse a changed route listener, a new name under JetStream, or a dedicated route for an unknown account."""
     before, after = old or _NO_CLUSTER, options.cluster or _NO_CLUSTER
     if before.host != after.host:
         raise _refuse("cluster host", before.host, after.host)
     if before.port != after.port:
         raise _refuse("cluster port", str(before.port), str(after.port))
+    # The subjects on which JetStream nodes talk contain the name. A gateway block fixes it anyway.
+    if options.jetstream is not None and options.gateway is None and after.port and before.name != after.name:
+        raise _refuse("cluster name with JetStream", before.name, after.name)
     known = {account.name for account in options.accounts} | {_GLOBAL_ACCOUNT, options.system_account, *before.accounts}
     for name in after.accounts:
         if name not in known:

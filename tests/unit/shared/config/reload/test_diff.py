@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from services.shared.config.options.cluster import ClusterOptions, CompressionOptions
+from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import ConsoleOptions, FleetOptions, Options, OtlpOptions
 from services.shared.config.options.operators import OperatorOptions
@@ -73,6 +74,16 @@ def test_resolver_cannot_change() -> None:
     old, new = (OperatorOptions(resolver="URL", url=f"http://me:hush@{host}/a/") for host in ("one", "two"))
     reason = _reason(Options(operators=old), Options(operators=new))
     assert reason == "config reload not supported for AccountResolver: old=URL http://one/a/, new=URL http://two/a/"
+
+
+def test_unique_tag_cannot_change() -> None:
+    old, new = (Options(jetstream=JetStreamOptions(unique_tag=tag)) for tag in ("az:", "rack:"))
+    assert _reason(old, new) == "config reload not supported for JetStreamUniqueTag: old=az:, new=rack:"
+
+
+def test_cluster_with_jetstream_cannot_be_renamed() -> None:
+    old, new = (Options(cluster=ClusterOptions(name=name, port=6222), jetstream=JetStreamOptions()) for name in "CD")
+    assert _reason(old, new) == "config reload not supported for cluster name with JetStream: old=C, new=D"
 
 
 def test_encryption_key_change_is_rejected_and_redacted() -> None:
