@@ -416,7 +416,7 @@ class JetStreamService:
         info = self._router.info
         self._core.meta_group.supercluster.on_router_info(info)
         disconnected = tuple(sorted(info.disconnected_accounts))
-        self._core.nodes.update_local(disconnected_accounts=disconnected, follows_claims=info.follows_claims)
+        self._core.nodes.update_local(disconnected_accounts=disconnected)
         self._core.nodes.announce()
         if info.joins_nats_server:
             self._core.meta_group.forbid_bootstrap()

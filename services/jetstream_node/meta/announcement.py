@@ -65,9 +65,9 @@ class Announcement(Struct, frozen=True, kw_only=True):
     is_stopping: bool = False
     """The node is in lame duck mode or shuts down, so it is the last choice for a replica."""
     follows_claims: bool = False
-    """Both the node and its router use claims (`docs/design/raft.md#claims`)."""
+    """Sent for release 1.2.0, which uses no claims while a member lacks it."""
     removes_nodes: bool = False
-    """As the meta leader, the node serves `natsfleet admin remove`."""
+    """Sent for release 1.2.0, which prefers such a meta leader for `natsfleet admin remove`."""
     has_own_jetstream: bool = False
     """The node answers API requests itself, so its peers need not wait for a hub."""
     declarations: str = ""

@@ -149,9 +149,7 @@ class Claims:
     @property
     def may_swap(self) -> bool:
         """Whether publishes can wait for a replacement."""
-        if len(self._machine.nodes) < 2:
-            return self._nodes.local.follows_claims
-        return self.is_enabled
+        return len(self._machine.nodes) < 2 or self.is_enabled
 
     async def suspend_for(self, account: Account, replacement: Stream) -> None:
         """Have the routers keep the publishes for a staged replacement, and wait for those that are on their way."""
@@ -251,9 +249,4 @@ class Claims:
             self._worker.end_claims(self._key(group))
 
     def _may_claim(self) -> bool:
-        """A leader whose router does not follow claims makes none, so the other routers would wait for it in vain."""
-        nodes, members = self._nodes, self._machine.nodes
-        if self._system is None or len(members) < 2 or nodes.conflict:
-            return False
-        known = {**nodes.peers(), nodes.local.node_id: nodes.local}
-        return all(known[node].follows_claims for node in members if node in known)
+        return self._system is not None and len(self._machine.nodes) > 1 and not self._nodes.conflict

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeVar
 
 import msgspec
-from msgspec.structs import replace
 
 from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
 from services.monitor.problems.checks import FORECAST_BASIS_S
@@ -114,14 +113,7 @@ class Observer:
         if suspects:
             nodes = [ServerRef(report.reachable.get(report.name, ""), report.name) for report in reports]
             views = await self._ask_each(nodes, "GROUPZ", _ask_for(sorted(suspects), False), JetStreamReport)
-        # An earlier release describes all of its streams.
-        wanted = {("", ""), *((name.account, name.stream) for name in suspects)}
-        return compute_quorums(
-            [
-                replace(view, groups=[each for each in view.groups if (each.account, each.stream) in wanted])
-                for view in views
-            ]
-        )
+        return compute_quorums(views)
 
 
 def _ask_for(streams: Sequence[object], findings: bool) -> Mapping[str, object]:

@@ -15,7 +15,7 @@ from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.internal_subjects import LOAD_ACCOUNT, loaded_marker, loaded_response
 
 LOAD_TIMEOUT_S: Final = 1.0
-"""How long a login waits for the meta leader. Clients give up after 2 s, and earlier releases never answer."""
+"""How long a login waits for the meta leader. Clients give up after 2 s."""
 INTEREST_POLL_S: Final = 0.005
 
 

@@ -149,7 +149,6 @@ def _check_router(name: str, router: RouterReport) -> Iterator[Problem]:
 
 def _check_consumers(report: JetStreamReport) -> Iterator[Problem]:
     for each in (*report.findings.stalled, *report.findings.lagging):
-        # An earlier release reports no trend.
         kind, title = (
             _CONCERNS.get(each.status.trend.concern or "" if each.status.trend else "") or _CONCERNS["stalled"]
         )

@@ -15,8 +15,6 @@ FORECAST_S: Final = 4 * 3600
 WAL_BYTES_MAX: Final = 2 << 30
 LOGIN_FAILURES_MIN: Final = 10
 RESTART_S: Final = 15 * 60
-START_S: Final = 30
-"""On release 1.0.0, a role that started this soon after its supervisor is taken not to have restarted."""
 
 _INCIDENTS: Final = {
     "repaired": ("MessagesRepaired", "had damaged messages"),
@@ -59,7 +57,7 @@ def check_router(name: str, router: RouterReport, now_s: float) -> Iterator[Prob
         )
         yield build_problem("LoginsFailing", f"Logins are failing on {name}", cause, logins.since_s, server=name)
     for role in router.processes:
-        if role.started_s > max(router.forked_s or router.started_s + START_S, now_s - RESTART_S):
+        if role.started_s > max(router.forked_s, now_s - RESTART_S):
             title, cause = (
                 f"The {role.role} of {name} has restarted",
                 "It exited, and the supervisor started it again.",

@@ -32,7 +32,7 @@ class MaintenanceKey(Struct, frozen=True, kw_only=True):
     pid: int
     port: int
     monitor_url: str = ""
-    """Where a program on this host reaches the monitoring port, if this supervisor has one. Release 1.1.0 names none."""
+    """Where a program on this host reaches the monitoring port, if this supervisor has one."""
     monitor_token: str = ""
     """The bearer token for `monitor_url`. Unlike `token`, it only allows reading."""
 

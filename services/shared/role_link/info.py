@@ -68,7 +68,7 @@ class RouterInfo(msgspec.Struct, frozen=True):
     disconnected_accounts: frozenset[str] = frozenset()
     """Accounts whose leafnode remote has `jetstream_cluster_migrate` and is disconnected."""
     follows_claims: bool = False
-    """The router is of a release that knows claims (`docs/design/raft.md#claims`)."""
+    """Sent for a jetstream_node of release 1.2.0, which makes no claims without it."""
     hub_refusal: HubRefusal = ""
 
     def reaches(self, server_id: str, cluster: str) -> bool:

@@ -232,10 +232,10 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     leaf_remotes: int
     leaf_remotes_connected: int
     forked_s: float = 0
-    """A process that started after this Unix time has replaced another. Earlier releases send 0."""
+    """A process that started after this Unix time has replaced another."""
     hub_errors: list[str] = []
     internal_errors: dict[str, int] = {}
-    """Counts by role since the router started. Earlier releases send none."""
+    """Counts by role since the router started."""
     long_steps: list[LongSteps] = []
     login_failures: LoginFailures = LoginFailures()
     connected_leafnodes: list[EdgeSite] = []
@@ -254,7 +254,6 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     unapplied: list[UnappliedDeclaration] = []
     """The hub's streams for its connected sites that cannot be created."""
     metrics_objects_max: int = 0
-    """Earlier releases send 0."""
     is_lame_duck: bool = False
     stopped_servers: dict[str, float] = {}
     """The servers that have announced their shutdown, with the seconds since each was last heard."""
@@ -315,7 +314,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     problem: str = ""
     problem_s: float | None = None
-    """How long it has had no leader or has been unhealthy otherwise. Earlier releases do not say."""
+    """How long it has had no leader or has been unhealthy otherwise, if that is known."""
     leader: str = ""
     term: int = 0
     voters: list[str] = []

@@ -63,8 +63,8 @@ class ConsumerRow(msgspec.Struct, frozen=True, kw_only=True):
     delivered_seq: int
     ack_floor_seq: int
     config: object = None
-    deliveries: int | None = None
-    """Includes redeliveries. Release 1.1.0 does not send it."""
+    deliveries: int
+    """Includes redeliveries."""
 
 
 class WaitingLetters(msgspec.Struct, frozen=True):

@@ -113,7 +113,7 @@ class NodeRemover:
         known |= {node.name for node in nodes.online_nodes() if node.cluster == nodes.local.cluster}
         is_idle = bool(removal.keep) and known <= set(removal.keep)
         leader = next((node for node in self._nodes.online_nodes()[1:] if node.leader == node.node_id), None)
-        if leader is not None and (leader.removes_nodes or not is_idle):
+        if leader is not None:
             return RemovalStatus(leader_id=leader.server_id)
         if is_idle:
             return RemovalStatus(is_done=True)
@@ -128,7 +128,7 @@ class NodeRemover:
             await self._check(removal, members, down=down)
         if nodes.local.node_id in members:
             staying = (each for each in nodes.online_nodes() if each.node_id in self._machine.nodes.keys() - members)
-            successor = max(staying, key=lambda node: node.removes_nodes)
+            successor = next(staying)
             await self._transfers.step_down(META, successor.node_id)
             return RemovalStatus(text=f"moving the meta leader off {nodes.local.name}")
         # A node that is down goes first, because a stream without a quorum cannot move until it has gone.

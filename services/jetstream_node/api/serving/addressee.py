@@ -14,7 +14,7 @@ ADDRESSEE_LINE: Final = re.compile(rb"Natsfleet-Addressee: ([0-9]{1,20}) ([0-9]{
 
 
 class Addressee(Struct, frozen=True, kw_only=True):
-    """The leader of `group` in `term`. The term is 0 from a router of release 1.1.0 or earlier."""
+    """The leader of `group` in `term`. A term of 0 stands for any."""
 
     group: int
     term: int

@@ -12,7 +12,7 @@ from services.shared.role_link.console import is_loopback
 from services.shared.telemetry.log import Logger
 
 LOOPBACK_VARIABLE: Final = "NATSFLEET_PUBLISHED_ON_LOOPBACK"
-"""A variable, because it describes the container's ports, and a rollback to an earlier release must ignore it."""
+"""A variable, because it describes the container's ports."""
 PORT_VARIABLE: Final = "NATSFLEET_PUBLISHED_MONITOR_PORT"
 REPEAT_S: Final = 10
 _HOSTS_AT_LOCALHOST: Final = ("", "0.0.0.0", "::", "127.0.0.1")

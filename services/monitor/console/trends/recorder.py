@@ -75,7 +75,7 @@ class _Round:
         figures = Figures(time.time(), in_msgs=detail.last_seq, size=row.bytes, consumers=row.consumers)
         if consumer is not None:
             figures = figures._replace(
-                out_msgs=nan if consumer.deliveries is None else consumer.deliveries,
+                out_msgs=consumer.deliveries,
                 backlog=consumer.status.num_pending,
                 unacknowledged=consumer.status.num_ack_pending,
             )

@@ -16,6 +16,6 @@ async def test_engine_and_registry_agree_on_the_checksum(tmp_path: Path) -> None
         await api.request("STREAM.DELETE.A")
         with patch.object(api.core.rpc, "call_leaders", side_effect=AssertionError("visited each stream")):
             assert (await api.request("INFO"))["consumers"] == 2
-        # An earlier release reports no totals.
+        # If the totals do not add up, each stream is asked.
         with patch.object(api.core.store, "led_totals", return_value=[]):
             assert (await api.request("INFO"))["consumers"] == 2
