@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container
-from typing import ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 import msgspec
 
-from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo, SequencePair
 from services.shared.wire.untrusted_json import BYTES_MAX, InvalidJsonError, decode_json
@@ -58,7 +57,7 @@ class _Cluster(msgspec.Struct, frozen=True):
 class StreamInfo(msgspec.Struct, frozen=True):
     """A stream's configuration and state."""
 
-    config: JsonObject
+    config: dict[str, Any]
     state: StreamState
     created: str = ""
     cluster: _Cluster = _Cluster()
@@ -88,7 +87,7 @@ class ConsumerInfo(msgspec.Struct, frozen=True):
     """A consumer's configuration and position."""
 
     name: str
-    config: JsonObject
+    config: dict[str, Any]
     delivered: SequencePair
     ack_floor: SequencePair
     num_ack_pending: int = 0
