@@ -160,6 +160,7 @@ class Watch:
             raise
         if has_skipped := inbox.received >= old_limit:  # The server may have ended it before the new limit came.
             self._start(subject)
+            await self._client.flush()
         return Watched([_describe_core(each) for each in messages], has_skipped)
 
     def _start(self, subject: str) -> Inbox:
