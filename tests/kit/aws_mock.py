@@ -36,6 +36,8 @@ class AwsMock:
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}
         self.refuse: Callable[[str, str], Refusal | None] = lambda method, key: None
+        self.token_responses: list[tuple[int, str]] = []
+        """The status and the body of the next responses to a web identity, in place of its keys."""
         self.access_keys: set[str] = set()
         self.regions: set[str] = set()
         self.metadata_requests = 0
@@ -94,7 +96,9 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(200, json.dumps(keys) if path.endswith("/role") else "role")
 
     def _serve_web_identity(self, token: str) -> None:
-        if token == WEB_TOKEN:
+        if self.mock.token_responses:
+            self._answer(*self.mock.token_responses.pop(0))
+        elif token == WEB_TOKEN:
             self._hand_out("AssumeRoleWithWebIdentity", "WEB")
         else:
             self._answer(400, "<ErrorResponse><Error><Code>InvalidIdentityToken</Code></Error></ErrorResponse>")

@@ -18,6 +18,7 @@ from botocore.config import Config
 from botocore.configloader import raw_config_parse
 from botocore.configprovider import ConfiguredEndpointProvider
 from botocore.credentials import Credentials, create_credential_resolver
+from botocore.parsers import ResponseParserError
 from botocore.session import Session
 
 from services.shared.client.errors import CommandError
@@ -48,6 +49,10 @@ class CredentialsError(CommandError):
         self.is_transient = is_transient
 
 
+class UnreachableError(CommandError):
+    """The service that hands out the keys has not answered."""
+
+
 class AwsSettings:
     """Reads this process's variables and the profile. Empty texts stand for the defaults. Raises CommandError."""
 
@@ -74,7 +79,7 @@ class AwsSettings:
             frozen = self._credentials.get_frozen_credentials()
             keys = Keys(frozen.access_key, frozen.secret_key, frozen.token or None)
             if not re.fullmatch(r"[!-~]+", keys.access_key + (keys.token or "")):
-                raise CommandError("AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a character that no key has")
+                raise CommandError("the AWS access key ID or the session token has a character that no key has")
         return keys
 
 
@@ -184,12 +189,19 @@ def _explain_errors() -> Iterator[None]:
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
         is_transient = status == 429 or status >= 500 or error.response["Error"].get("Code") in _TRANSIENT_CODES
         raise CredentialsError(printable(str(error)), is_transient=is_transient) from None
+    except (exceptions.ConnectionError, exceptions.HTTPClientError) as error:
+        raise UnreachableError(printable(str(error).strip())) from None
     except (exceptions.BotoCoreError, OSError) as error:
-        is_transient = isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError)
-        raise CredentialsError(printable(str(error).strip()), is_transient=is_transient) from None
+        raise CredentialsError(printable(str(error).strip()), is_transient=False) from None
+    except ResponseParserError:
+        # Its text has the response, which can hold a secret.
+        raise CommandError("the response of the token service is not XML, or is incomplete") from None
+    except EOFError:
+        raise CommandError("the AWS profile needs an MFA code, and there is no input to read it from") from None
     except (ValueError, TypeError, AttributeError, LookupError, RuntimeError) as error:
         # botocore checks little of what it reads, so these are what a mistake in it raises.
         raise CommandError(
-            "the AWS profile is malformed, or its credential_process has printed no JSON with Version, AccessKeyId, "
-            f"SecretAccessKey and at most an Expiration with a zone ({type(error).__name__}: {printable(str(error))})"
+            "the AWS profile is malformed, the token service has sent no keys, or a credential_process has printed no "
+            "JSON with Version, AccessKeyId, SecretAccessKey and at most an Expiration with a zone "
+            f"({type(error).__name__}: {printable(str(error))})"
         ) from None

@@ -17,7 +17,7 @@ from obstore.store import S3Store
 
 from services.shared.client.errors import CommandError
 from services.shared.wire.text_files import decode_trimmed_lines
-from services.tools.backup.aws_settings import AwsSettings, CredentialsError, Keys
+from services.tools.backup.aws_settings import AwsSettings, CredentialsError, Keys, UnreachableError
 from services.tools.backup.storage import Listed, OutageError
 from services.tools.command import STOPPING, progress
 
@@ -151,7 +151,9 @@ class S3Storage:
                 self._renew_keys()
                 result = request()
             except CredentialsError as error:
-                cause, is_transient = f"{self._location}: {error}", error.is_transient and self._has_answered
+                cause, is_transient = f"{self._location}: {error}", error.is_transient
+            except UnreachableError as error:
+                cause, is_transient = f"{self._location}: {error}", self._has_answered
             except (BaseError, OSError, ValueError) as error:
                 cause, is_transient = f"{self._location}: {self._explain(str(error))}", self._is_transient(str(error))
             else:

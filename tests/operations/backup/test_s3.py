@@ -5,12 +5,14 @@ import json
 import os
 import signal
 import time
+import warnings
 from datetime import datetime, timedelta, timezone
 from functools import partial
 
 import pytest
 import trio
 
+from services.shared.client.errors import CommandError
 from services.tools.backup import s3
 from services.tools.backup.storage import OutageError
 from tests.kit.aws_mock import SSO_TOKEN, WEB_TOKEN, Refusal
@@ -139,6 +141,32 @@ async def test_web_identity(on_s3, aws, tmp_path):
     assert "InvalidIdentityToken" in result["error"] and WEB_TOKEN not in result["text"]
     assert "AWS_ROLE_ARN" in await on_s3(AWS_WEB_IDENTITY_TOKEN_FILE=str(token)).refusal("list")
     assert aws.metadata_requests == 0
+
+
+async def test_failures_of_the_token_service(on_s3, aws, tmp_path):
+    (token := tmp_path / "token").write_text(WEB_TOKEN)
+    commands = on_s3(
+        AWS_WEB_IDENTITY_TOKEN_FILE=str(token), AWS_ROLE_ARN="arn:aws:iam::1:role/backup", AWS_MAX_ATTEMPTS="1"
+    )
+    aws.token_responses = [(503, "<ErrorResponse><Error><Code>ServiceUnavailable</Code></Error></ErrorResponse>")]
+    assert "trying again for up to 180 s" in (await commands.run("backup"))["text"]
+    aws.token_responses = [(200, "<Credentials><SecretAccessKey>never-printed</SecretAccessKey>")]
+    result = await commands.run("list", fails=True)
+    assert "is not XML" in result["error"] and "never-printed" not in result["text"]
+
+
+def test_profile_with_mfa_needs_a_terminal(aws, tmp_path, monkeypatch):
+    def find_no_input(*_, **__):
+        raise EOFError
+
+    monkeypatch.setattr("getpass._raw_input", find_no_input)
+    (config := tmp_path / "config").write_text(
+        "[default]\nrole_arn = arn:aws:iam::1:role/backup\nsource_profile = own\nmfa_serial = arn:aws:iam::1:mfa/a\n"
+        "[profile own]\naws_access_key_id = OWN\naws_secret_access_key = secret\n"
+    )
+    os.environ["AWS_CONFIG_FILE"] = str(config)
+    with warnings.catch_warnings(action="ignore"), pytest.raises(CommandError, match="needs an MFA code"):
+        s3.S3Storage("s3://bucket", allows_instance_role=False)
 
 
 async def test_assumed_role(on_s3, aws, tmp_path):
