@@ -331,7 +331,8 @@ async def test_way_back_keeps_what_was_written_since(originals, fleet, tmp_path)
         expected = await contents(new, (*STREAMS, "LATER"), recount=True)
         async with migrate.running("--back", "--ack-wait=0") as killed:
             await eventually(lambda: "Verifying" in killed.text(), within_s=60)
-        await migrate.run("--back", "--ack-wait=0")
+        # The options of the way there may name more replicas than the original server has.
+        await migrate.run("--back", "--ack-wait=0", "--replicas=3")
         for message in expected["ALL"][2].values():
             headers, count = re.subn(rb"( > > sealed) \w+", rb"\1", b64decode(message["hdrs"]))
             message["hdrs"] = b64encode(headers).decode()

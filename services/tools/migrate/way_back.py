@@ -78,10 +78,14 @@ class WayBack:
         self.pending = pending
 
     def _choose_layout(self, stream: StreamInfo, original: StreamInfo | None) -> JsonObject:
-        config = (original or stream).config
-        has_peers = original is not None or self._original.client.info.cluster
-        layout = {"num_replicas": config["num_replicas"] if has_peers else 1, "placement": config.get("placement")}
-        return {"placement": None} | self._settings.adapt(layout)
+        """An original keeps its layout. The options are those of the way there, and may not fit its server."""
+        if original is not None:
+            return {"num_replicas": original.config["num_replicas"], "placement": original.config.get("placement")}
+        layout = {"num_replicas": stream.config["num_replicas"], "placement": stream.config.get("placement")}
+        layout = {"placement": None} | self._settings.adapt(layout)
+        if not self._original.client.info.cluster:
+            layout["num_replicas"] = 1
+        return layout
 
     def check_can_abort(self) -> None:
         """Raise CommandError once the original server may have accepted writes."""
