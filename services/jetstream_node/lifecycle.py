@@ -122,7 +122,7 @@ class JetStreamNode:
             core.leaders,
             core.rpc.commit,
             resources.log,
-            max_payload=core.settings.max_payload,
+            max_payload=lambda: core.settings.max_payload,
         )
         self._conversion = Conversion(core.meta, core.nodes, core.leaders, resources.log)
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)

@@ -332,6 +332,7 @@ class JetStreamService:
         self._restrict_reads(restricted_accounts(options))
         self._configure_backups(options)
         self._core.requester.use_scopes = options.feature_flags.js_api_reply_v2
+        self._core.settings.max_payload = options.max_payload_bytes
         self._core.nodes.update_local(tags=options.server_tags)
         self._monitoring.reload(server_info(options, self._plan.identity))
         self._node.reload(options.jetstream)

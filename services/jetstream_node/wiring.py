@@ -157,7 +157,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         worker,
         account_id_of=resources.numbers.number,
         domain=domain,
-        payload_bytes_max=settings.max_payload,
+        payload_bytes_max=lambda: settings.max_payload,
         dead_letters=dead_letters,
         log=log,
         defer=wakeups.defer,
@@ -336,7 +336,7 @@ def build_api(core: Core) -> Api:
         log=log,
         # Plaintext must not be written to the directory of an encrypted store.
         spool_directory=None if settings.options.encryption_key else settings.directory,
-        max_payload=settings.max_payload,
+        max_payload=lambda: settings.max_payload,
         has_gateway=core.nodes.local.has_gateway,
     )
     staged = StagedStreams(assigner, capacity, selector, settings)
@@ -359,8 +359,8 @@ def build_api(core: Core) -> Api:
         ),
         BackupHandlers(store, assigner, purger, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),
-        ImportHandler(store, core.lifecycle, max_payload=settings.max_payload),
-        ExportHandler(store, max_payload=settings.max_payload),
+        ImportHandler(store, core.lifecycle, max_payload=lambda: settings.max_payload),
+        ExportHandler(store, max_payload=lambda: settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
         OfflineConsumerHandlers(core.meta, settings),
     )

@@ -1,5 +1,9 @@
 """A reload that is accepted takes effect in every role, and not only in the router."""
 
+import msgspec
+
+from services.shared.backup.requests import HEADROOM_BYTES, Fragment
+from services.shared.wire.jetstream_values import STAGED_KEY
 from tests.conformance.auth.test_full_resolver import (
     DELETE,
     OPERATOR,
@@ -11,7 +15,7 @@ from tests.conformance.auth.test_full_resolver import (
 )
 from tests.conformance.leafnodes.test_reload import reload
 from tests.kit.eventually import eventually
-from tests.kit.jetstream import JETSTREAM
+from tests.kit.jetstream import JETSTREAM, jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.jwts import Issuer, account_jwt, full_resolver_config
 from tests.kit.servers import ServerKind, running_server
@@ -37,6 +41,16 @@ async def test_jsz_is_selected_by_reloaded_tags():
         await reload(server, config + "server_tags: [new]")
         response = await system.request("$SYS.REQ.SERVER.PING.JSZ", b'{"tags": ["new"]}')
         assert response["server"]["tags"] == ["new"]
+
+
+async def test_import_takes_a_batch_once_a_reload_has_raised_max_payload():
+    fragment = msgspec.msgpack.encode(Fragment(0, HEADROOM_BYTES + (2 << 20), b""))
+    async with running_server(OURS, config=JETSTREAM) as server, jetstream_client(server) as js:
+        await js.create_stream("S", metadata={STAGED_KEY: ""})
+        assert b"raise max_payload" in (await js.request("$JS.API.STREAM.IMPORT.S", fragment)).payload
+        await reload(server, JETSTREAM + "max_payload: 4MB")
+        async with jetstream_client(server) as later:
+            assert "error" not in (await later.request("$JS.API.STREAM.IMPORT.S", fragment)).json()
 
 
 async def test_resolver_applies_reloaded_options(dial):

@@ -60,7 +60,7 @@ class BackupTransfers:
         interest: InterestWatches,
         log: Logger,
         spool_directory: str | None,
-        max_payload: int,
+        max_payload: Callable[[], int],
         has_gateway: bool,
     ) -> None:
         self._store = store
@@ -268,7 +268,7 @@ class BackupTransfers:
             await for_each_batch(list(backup.consumers.values()), self._check_sizes)
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
-                check_batch_size(len(batch.entries), max_payload=self._max_payload)
+                check_batch_size(len(batch.entries), max_payload=self._max_payload())
                 await store(batch.entries)
         except (ValueError, OSError) as error:
             raise ApiError(ErrorCode.RESTORE_FAILED, f"restore failed: {error}") from None
@@ -280,4 +280,4 @@ class BackupTransfers:
         for saved in consumers:
             later_sizes = map(len, saved.later_parts if isinstance(saved, SplitConsumer) else ())
             size = max([len(msgspec.json.encode([saved.config, saved.state])), *later_sizes])
-            check_batch_size(size, max_payload=self._max_payload)
+            check_batch_size(size, max_payload=self._max_payload())

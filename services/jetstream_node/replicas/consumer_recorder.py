@@ -32,7 +32,7 @@ class ConsumerRecorder:
         commit: Callable[[RecordConsumers], Awaitable[None]],
         log: Logger,
         *,
-        max_payload: int,
+        max_payload: Callable[[], int],
     ) -> None:
         self._lifecycle = lifecycle
         self._registry = registry
@@ -40,7 +40,7 @@ class ConsumerRecorder:
         self._leaders = leaders
         self._commit = commit
         self._log = log
-        self._bytes_max = min(RECORD_BYTES_MAX, max_payload // 2)
+        self._max_payload = max_payload
         self._node_count = 0
         self._due: set[int] = set()
 
@@ -77,6 +77,6 @@ class ConsumerRecorder:
             if (consumer := stream.consumers.get(name)) and stream.assignment.has_deleted(name, consumer.created):
                 await self._lifecycle.delete_consumer(account, stream, consumer)
         if self._lifecycle.has_loaded(group) and is_recorded(self._machine, stream.assignment):
-            record = build_record(stream.consumers.values(), bytes_max=self._bytes_max)
+            record = build_record(stream.consumers.values(), bytes_max=min(RECORD_BYTES_MAX, self._max_payload() // 2))
             if record != (None if stream.assignment.has_unrecorded_consumers else stream.assignment.consumers):
                 await self._commit(RecordConsumers(group, record or {}, too_many=record is None))

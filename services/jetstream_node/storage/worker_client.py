@@ -90,7 +90,7 @@ class WorkerClient:
         *,
         account_id_of: Callable[[str], int],
         domain: str,
-        payload_bytes_max: int,
+        payload_bytes_max: Callable[[], int],
         dead_letters: DeadLetterSubjects,
         log: Logger,
         defer: Callable[[Callable[[], None]], None],
@@ -211,7 +211,7 @@ class WorkerClient:
             dead_letter_prefix=self._dead_letters.prefix(assignment.account),
             ack_account=short_hash(assignment.account) if self._qualified_acks else "",
             seed=random.getrandbits(63),
-            payload_bytes_max=self._payload_bytes_max,
+            payload_bytes_max=self._payload_bytes_max(),
         )
         voters = [operations.PeerId(*voter) for voter in assignment.initial_voters]
         placement = operations.Placement(

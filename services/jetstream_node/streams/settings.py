@@ -28,7 +28,7 @@ class NodeSettings:
         self.domain: Final = options.jetstream.domain
         self.cluster: Final = cluster.name if cluster is not None else ""
         self.standalone: Final = cluster is None
-        self.max_payload: Final = options.max_payload_bytes
+        self.max_payload = options.max_payload_bytes
 
     @property
     def memory_bytes(self) -> int:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import zlib
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -48,7 +49,7 @@ class _Held(NamedTuple):
 class ExportHandler:
     """Keeps no state between requests, except for a response that exceeds `max_payload`."""
 
-    def __init__(self, store: WorkerClient, *, max_payload: int) -> None:
+    def __init__(self, store: WorkerClient, *, max_payload: Callable[[], int]) -> None:
         self._store = store
         self._max_payload = max_payload
         self._held: defaultdict[str, dict[int, _Held]] = defaultdict(dict)
@@ -72,7 +73,7 @@ class ExportHandler:
             page = found.page
         else:
             raise ApiError(ErrorCode.UNAVAILABLE, "the rest of the response is gone; request it again")
-        end = params.offset + max(min(self._max_payload, params.max_payload) - PIECE_OVERHEAD_BYTES, 1)
+        end = params.offset + max(min(self._max_payload(), params.max_payload) - PIECE_OVERHEAD_BYTES, 1)
         if end < len(page.data):
             held[token] = _Held(stream.group, page, trio.current_time() + HELD_S)
         while held and (len(held) > HELD_MAX or next(iter(held.values())).deadline < trio.current_time()):

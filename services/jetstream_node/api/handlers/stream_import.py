@@ -5,7 +5,7 @@ See `docs/design/operations.md#staged-streams`.
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
 
 from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
 from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
@@ -32,11 +32,14 @@ from services.shared.wire.quote import quote
 class ImportHandler:
     """Runs on the leader of the staged stream."""
 
-    def __init__(self, store: WorkerClient, lifecycle: StreamLifecycle, *, max_payload: int) -> None:
+    def __init__(self, store: WorkerClient, lifecycle: StreamLifecycle, *, max_payload: Callable[[], int]) -> None:
         self._store = store
         self._lifecycle = lifecycle
-        self._check_size = partial(check_batch_size, max_payload=max_payload)
+        self._max_payload = max_payload
         self._fragments = FragmentBuffers()
+
+    def _check_size(self, size: int) -> None:
+        check_batch_size(size, max_payload=self._max_payload())
 
     async def handle(self, request: Request) -> LoadResult | Empty:
         """Buffer a fragment. After the last one, apply the batch and return the stream's totals."""
