@@ -45,6 +45,8 @@ _NEVER_NULL: Final = frozenset(
     ).split()
 )
 _LOGIN_SECRETS: Final = frozenset(("password", "pass", "alternate_password", "token", "client_token", "scrape_token"))
+_OPTIONAL_SECRETS: Final = frozenset(("alternate_password", "scrape_token"))
+"""An empty one of these admits nobody. With any other empty secret, a client needs none."""
 
 
 class ParseNotes:
@@ -232,6 +234,15 @@ class _Parser:
 
     def _variable(self, token: Token) -> Value:
         """Resolve a variable reference to a new `Value`."""
+        value, key = self._look_up(token), self._frames[-1].key.lower()
+        if value.data == "" and key in _LOGIN_SECRETS and key not in _OPTIONAL_SECRETS:
+            raise ParseError(
+                f"the variable {token.text} on line {token.line} must not be empty, because it is a {key}; "
+                "give it a value, or remove the option"
+            )
+        return value
+
+    def _look_up(self, token: Token) -> Value:
         name, at = token.text, self._position(token)
         if name.startswith(BCRYPT_PREFIX):
             return Value(f"${name}", at)
@@ -265,9 +276,7 @@ class _Parser:
             self._warn(token, f"the variable {name} ends with a comment, which is not part of the {what}")
         elif rest:
             secret = text  # a character such as `;` would have ended the string
-        if not secret:
-            self._warn(token, f"the variable {name} is empty, so this {what} protects nothing")
-        elif secret == text and _VARIABLE_REFERENCE.fullmatch(text):
+        if secret == text and _VARIABLE_REFERENCE.fullmatch(text):
             self._warn(token, f"the variable {name} seems to name another that is not set; that name is the {what}")
         return secret
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from services.shared.config.errors import ParseError
 from services.shared.config.syntax.parser import ParseNotes, parse
 
 
@@ -30,8 +31,25 @@ def test_string_keeps_its_meaning(text, secret):
 
 @pytest.mark.parametrize(
     ("text", "secret", "warning"),
-    [("", "", "is empty"), ('""', "", "is empty"), ("a #b", "a", "ends with a comment"), ("$UNSET", "$UNSET", "seems")],
+    [("a #b", "a", "ends with a comment"), ("$UNSET", "$UNSET", "seems")],
 )
 def test_likely_mistake_names_the_variable(text, secret, warning):
     found, warnings = read(text)
     assert found == secret and f"the variable SECRET {warning}" in warnings
+
+
+@pytest.mark.parametrize("key", ["token", "client_token", "password", "Pass"])
+@pytest.mark.parametrize("text", ["", '""'])
+def test_empty_secret_is_refused(key, text):
+    with pytest.raises(ParseError, match="the variable SECRET on line 1 must not be empty"):
+        read(text, key)
+
+
+def test_empty_secret_is_refused_behind_a_variable_of_the_file():
+    with pytest.raises(ParseError, match="the variable OWN on line 2 must not be empty"):
+        parse("OWN: $SECRET\npassword: $OWN", file="f", environ={"SECRET": '""'}, read_file=None, notes=ParseNotes())
+
+
+@pytest.mark.parametrize("key", ["alternate_password", "scrape_token"])
+def test_further_secret_may_be_empty(key):
+    assert read("", key) == ("", "")
