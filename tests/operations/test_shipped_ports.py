@@ -47,6 +47,7 @@ ROWS = {
     "up": Row((NATSFLEET, "up")),
     "up with a file": Row((NATSFLEET, "up", "-c", "own.conf")),
     "up with a token and an address": Row((NATSFLEET, "up", "-a", "0.0.0.0"), {4222}, TOKEN),
+    "up with a token and a profiler": Row((NATSFLEET, "up", "-a", "0.0.0.0", "--profile", "6060"), {4222}, TOKEN),
     "cluster/process.conf": Row((DEPLOY / "cluster/run", NATSFLEET, "plain", "settings")),
     "cluster/process-token.conf": Row((DEPLOY / "cluster/run", NATSFLEET, "plain", "settings"), variables=TOKEN),
     "configs/minimal.conf": Row(serve("configs/minimal.conf")),

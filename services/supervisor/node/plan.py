@@ -162,6 +162,16 @@ def client_listen_options(options: Options) -> ListenOptions:
     return ListenOptions(reuse_port=options.fleet.routers > 1, deferred=defer_listen)
 
 
+def _profiling_host(options: Options) -> str:
+    """The profiling port has no login, so it stays on loopback if the clients or the monitoring port need one."""
+    # Imported lazily, because few nodes have that port.
+    from services.shared.config.summary import authenticates_clients
+    from services.shared.role_link.console import is_loopback
+
+    has_login = authenticates_clients(options) or options.fleet.console.require_login
+    return "127.0.0.1" if has_login and not is_loopback(options.host) else options.host
+
+
 def _plan_listeners(options: Options) -> list[ListenerSpec]:
     if options.http_port != 0 and options.https_port != 0:
         ports = f"HTTP ({options.http_port}) and HTTPs ({options.https_port})"
@@ -177,7 +187,7 @@ def _plan_listeners(options: Options) -> list[ListenerSpec]:
         scheme = "http" if options.http_port != 0 else "https"
         add(MONITORING_LISTENER, options.http_host or options.host, options.http_port or options.https_port, scheme)
     if options.profiling_port != 0:
-        add(PROFILE_LISTENER, options.host, options.profiling_port, "http")
+        add(PROFILE_LISTENER, _profiling_host(options), options.profiling_port, "http")
     if (accounts := options.fleet.account_server) is not None:
         add(ACCOUNT_SERVER_LISTENER, accounts.host, accounts.port, "http" if accounts.tls is None else "https")
     if (websocket := options.websocket) is not None and websocket.port != 0:

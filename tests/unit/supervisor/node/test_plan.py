@@ -33,6 +33,20 @@ def test_profiling_port_adds_monitor() -> None:
     assert names(Options(profiling_port=-1)) == (["router", "monitor"], ["profile", "nats"])
 
 
+@pytest.mark.parametrize(
+    ("host", "fleet", "expected"),
+    [
+        ("0.0.0.0", FleetOptions(), "0.0.0.0"),
+        ("0.0.0.0", FleetOptions(client_token="secret"), "127.0.0.1"),
+        ("10.0.0.1", FleetOptions(console=ConsoleOptions(require_login=True)), "127.0.0.1"),
+        ("::1", FleetOptions(client_token="secret"), "::1"),
+    ],
+)
+def test_profiling_port_of_a_server_with_logins_is_on_loopback(host: str, fleet: FleetOptions, expected: str) -> None:
+    listeners = plan_node(Options(host=host, fleet=fleet, profiling_port=6060)).listeners
+    assert [listener.host for listener in listeners if listener.name == "profile"] == [expected]
+
+
 def test_listener_order_matches_log_order() -> None:
     options = Options(http_port=-1, websocket=WebsocketOptions(port=-1))
     assert names(options)[1] == ["monitoring", "websocket", "nats"]
