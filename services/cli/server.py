@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -154,6 +155,7 @@ def check_config(flags: FlagOverrides, invocation: Invocation, *, with_summary: 
     try:
         loaded = _load(flags, invocation)
         check_startup(invocation.adjust(loaded.options), roles=invocation.select_roles())
+        _check_operator_expiry(loaded.options)
     except ConfigError as error:
         return build_error_exit(str(error))
     verdict = f"{SERVER_PROGRAM}: configuration file {flags.config_file} is valid ({loaded.options.config_digest})"
@@ -225,6 +227,15 @@ def _validate_start(options: Options) -> None:
     except PlanError:
         return
     validate_options(options)
+    _check_operator_expiry(options)
+
+
+def _check_operator_expiry(options: Options) -> None:
+    """A rolling upgrade thus stops before it replaces a node with one that admits nobody."""
+    if options.operators.jwts:
+        from services.shared.config.jwt.trusted_accounts import check_any_operator_is_valid
+
+        check_any_operator_is_valid(options.operators.jwts, now_s=time.time())
 
 
 def make_config_reloader(

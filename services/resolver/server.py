@@ -240,8 +240,9 @@ class Resolver:
     def _reload_account_server(self, options: Options) -> None:
         if self._account_server is None or options.fleet.account_server is None:
             return
+        operator_jwt = next(iter(options.operators.jwts), "")
         try:
-            self._account_server.reload(options.fleet.account_server)
+            self._account_server.reload(options.fleet.account_server, operator_jwt=operator_jwt)
         except (OSError, ValueError) as error:
             self._log.error(f"Failed to reload the account server's TLS settings, keeping the previous ones: {error}")
 

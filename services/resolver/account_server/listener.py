@@ -42,8 +42,9 @@ class AccountServer:
             nursery.start_soon(self._calls.serve)
             await trio.to_thread.run_sync(self._run_asyncio, thread_name="account-server", abandon_on_cancel=True)
 
-    def reload(self, options: AccountServerOptions) -> None:
-        """Apply `read_only` to all requests, and the TLS settings to new connections."""
+    def reload(self, options: AccountServerOptions, *, operator_jwt: str) -> None:
+        """Apply `read_only` and a renewed operator to all requests, and the TLS settings to new connections."""
+        self._site.operator_jwt = operator_jwt
         self._site.read_only = options.read_only
         self._server.tls = _build_contexts(options)
 

@@ -83,12 +83,12 @@ class TrioCalls:
 
 
 class Site:
-    """The endpoints. `operator_jwt` is empty if only keys are trusted. `read_only` may be changed at any time."""
+    """The endpoints. `operator_jwt` is empty if only keys are trusted. It and `read_only` may be changed at any time."""
 
     def __init__(self, accounts: AccountService, calls: TrioCalls, *, operator_jwt: str, read_only: bool) -> None:
         self._accounts = accounts
         self._calls = calls
-        self._operator_jwt = operator_jwt
+        self.operator_jwt = operator_jwt
         self._upload_bytes = 0
         self.read_only = read_only
 
@@ -115,9 +115,9 @@ class Site:
         return PlainTextResponse(_HELP)
 
     async def _operator(self, request: Request) -> Response:
-        if not self._operator_jwt:
+        if not self.operator_jwt:
             raise RequestError(HTTPStatus.NOT_FOUND, "no operator JWT is configured")
-        return build_jwt_response(request, self._operator_jwt, now_s=int(time.time()))
+        return build_jwt_response(request, self.operator_jwt, now_s=int(time.time()))
 
     async def _get(self, request: Request) -> Response:
         account = request.path_params["account"]

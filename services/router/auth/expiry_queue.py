@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 from services.router.auth.directory import ListenerKind
 from services.router.auth.result import Authorized
+from services.shared.wire import errors
+from services.shared.wire.times import SECOND_NS
 
 STALE_ENTRIES_MAX: Final = 1024
 """The heap is rebuilt when its cancelled and replaced deadlines outnumber the others by this many."""
@@ -43,6 +45,12 @@ class ExpiryQueue:
     def schedule(self, cid: int, authorized: Authorized) -> None:
         """Set or replace a connection's deadline after it authenticates."""
         credentials = None if authorized.user is None else authorized.user.credentials
+        claims = authorized.account.claims
+        if credentials is None and claims is not None and claims.logins_end_s:
+            # An enrolled site has no JWT of its own.
+            error = errors.ACCOUNT_AUTHENTICATION_EXPIRED
+            self._set(cid, Deadline(claims.logins_end_s * SECOND_NS, error, ExpiryStep.CLOSE))
+            return
         if credentials is None or credentials.expires_ns is None:
             self._expiries.pop(cid, None)
             return

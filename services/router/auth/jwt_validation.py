@@ -113,10 +113,10 @@ class JwtExpiredError(InvalidJwtError):
 
 
 class AccountExpiredError(JwtExpiredError):
-    """The loaded account JWT has expired. The resolver may have a newer one."""
+    """The loaded account JWT or its operator's has expired. The resolver may have a newer account JWT."""
 
-    def __init__(self, account: str) -> None:
-        super().__init__("Account JWT has expired", err_text=errors.ACCOUNT_AUTHENTICATION_EXPIRED)
+    def __init__(self, account: str, *, kind: str = "Account") -> None:
+        super().__init__(f"{kind} JWT has expired", err_text=errors.ACCOUNT_AUTHENTICATION_EXPIRED)
         self.account = account
 
 
@@ -139,6 +139,8 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
         limits = _resolve_limits(claims, account_claims, account=account)
         if account_claims.expires_s and now_s > account_claims.expires_s:
             raise AccountExpiredError(account.name)
+        if account_claims.operator_expires_s and now_s > account_claims.operator_expires_s:
+            raise AccountExpiredError(account.name, kind="Operator")
         if account_claims.not_before_s > now_s:
             raise InvalidJwtError("Account JWT is not yet valid")
         if limits.bearer and account_claims.disallow_bearer:
@@ -147,7 +149,7 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
             raise JwtRevokedError("User authentication revoked")
         if not limits.allows_address(address):
             raise InvalidJwtError(f"Bad src Ip {address}")
-        expires_ns, text = earliest_expiry(claims, limits, account_expires_s=account_claims.expires_s, now_ns=now_ns)
+        expires_ns, text = earliest_expiry(claims, limits, account_expires_s=account_claims.logins_end_s, now_ns=now_ns)
         return User(
             kind=UserKind.JWT,
             name=claims.subject,

@@ -47,6 +47,7 @@ from services.router.leafnodes.site_rights import (
     authorize_site,
     build_announced_permissions,
     encode_fixed_interest,
+    has_expired,
     is_site_login,
     refuse_site,
 )
@@ -341,6 +342,8 @@ class LeafConnectHandler:
             self.enrolled[pending.cid] = result
             kind = pending.auth_context.connection_type
             outcome = authorize_site(result, self.policy, kind, domain=self.server.domain)
+            if outcome is not None and has_expired(outcome.account, now_ns=self._logins.wall_ns()):
+                outcome = refuse_site(connect.name, "the hub's account or operator has expired", is_known=True)
         outcome = outcome or refuse_site(connect.name, "the hub has no account for its sites", is_known=True)
         self._logins.finish(self._build_login(pending, connect, login.options), outcome)
 

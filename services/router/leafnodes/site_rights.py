@@ -30,6 +30,7 @@ from services.shared.wire.base62 import short_hash
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.lines import encode_operation
 from services.shared.wire.quote import quote
+from services.shared.wire.times import SECOND_NS
 
 SUBSCRIPTIONS_MAX: Final = 10_000
 """How many of a site's subscriptions the hub keeps. Those outside its rights do not count."""
@@ -99,6 +100,11 @@ def find_account(edge: EdgeOptions, directory: AuthDirectory) -> Account | None:
         named = [each for each in directory.accounts.values() if each.label == edge.account]
         account = named[0] if len(named) == 1 else None
     return None if account is None or account.is_system else account
+
+
+def has_expired(account: Account, *, now_ns: int) -> bool:
+    """Return whether the JWT of the sites' account, or that of its operator, has expired."""
+    return account.claims is not None and 0 < account.claims.logins_end_s * SECOND_NS <= now_ns
 
 
 def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType, *, domain: str) -> Authorized | None:

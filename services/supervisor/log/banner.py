@@ -72,7 +72,7 @@ def _operator_lines(options: Options) -> Iterator[Line]:
 
 
 def list_trust_warnings(options: Options) -> list[str]:
-    """Return the warnings about the operators and the CA of edge sites. Neither keeps a node from serving."""
+    """Return the warnings about the operators and the CA of edge sites. Neither keeps a node from starting."""
     return [*_list_expired_operators(options), *_check_site_ca(options)]
 
 
@@ -97,7 +97,7 @@ def _list_expired_operators(options: Options) -> list[str]:
     operators = (verify_jwt(jwt, "operator") for jwt in options.operators.jwts)
     return [
         f"The JWT of operator {quote(claims.name)} expired at {_format_date(claims.expires_s)}; "
-        "its accounts are still accepted"
+        "its accounts admit no users"
         for claims in operators
         if 0 < claims.expires_s < time.time()
     ]

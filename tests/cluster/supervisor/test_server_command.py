@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.supervised import DEADLINE_SECONDS, ROOT, eventually, has_exited
-from tests.kit.jwts import Issuer
+from tests.kit.jwts import Issuer, operator_jwt
 
 
 class Server:
@@ -247,6 +247,10 @@ def test_expired_operator_is_reported(tmp_path: Path) -> None:
     operator, file = Issuer("operator"), tmp_path / "n.conf"
     token = operator.issue(operator.public, {"type": "operator", "version": 2}, name="OLD", exp=86400)
     file.write_text(f'operator: "{token}"\nresolver: MEMORY\nlisten: "127.0.0.1:-1"')
+    for flags in (["-t"], []):
+        refused = run_cli("server", "-c", str(file), *flags)
+        assert refused.returncode == 1 and "every trusted operator has expired" in refused.stderr
+    file.write_text(file.read_text().replace(f'"{token}"', f'["{token}", "{operator_jwt(Issuer("operator"))}"]'))
     warning = 'The JWT of operator "OLD" expired at 1970-01-02'
     assert warning in run_cli("server", "-c", str(file), "-t").stderr
     with run_server(tmp_path, "-c", str(file)) as server:

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from services.shared.config.errors import ValidationError
 from services.shared.config.import_validation import AccountExports, find_invalid_imports
 from services.shared.config.jwt.import_export_rules import find_activation_problem, list_signing_keys
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
@@ -47,13 +48,49 @@ def strict_issuers(operator_jwts: tuple[str, ...]) -> frozenset[str]:
     return frozenset(key for nats in strict for key in get_strings(nats, "signing_keys"))
 
 
+@lru_cache(maxsize=1)
+def issuer_expiries(operator_jwts: tuple[str, ...]) -> Mapping[str, int]:
+    """Return when each key of the operators expires, or 0. The last to expire counts for a key that several have."""
+    expiries: dict[str, list[int]] = {}
+    for claims in map(decode_unverified, operator_jwts):
+        for key in (claims["sub"], *get_strings(claims["nats"], "signing_keys")):
+            expiries.setdefault(key, []).append(get_claim(claims, "exp", int))
+    return {key: 0 if 0 in times_s else max(times_s) for key, times_s in expiries.items()}
+
+
+def check_any_operator_is_valid(operator_jwts: tuple[str, ...], *, now_s: float) -> None:
+    """Raise ValidationError if all operators have expired, so that nobody could log in."""
+    if all(0 < expires_s < now_s for expires_s in issuer_expiries(operator_jwts).values()):
+        raise ValidationError(
+            "the JWT of every trusted operator has expired, so nobody could log in; "
+            "renew it with `nsc edit operator --expiry`, or correct this machine's clock"
+        )
+
+
+def differ_only_in_expiry(old_jwts: Sequence[str], new_jwts: Sequence[str]) -> bool:
+    """Return whether the new operator JWTs are the old ones, some of them issued again with another `exp`."""
+    renewed = dict.fromkeys(("exp", "iat", "jti"))
+    old_claims = [decode_unverified(token) | renewed for token in old_jwts]
+    new_claims = [decode_unverified(token) | renewed for token in new_jwts]
+    return old_claims == new_claims
+
+
+def _with_operator_terms(
+    account: AccountOptions, claims: AccountClaims, operator_jwts: tuple[str, ...]
+) -> AccountOptions:
+    strict = claims.issuer in strict_issuers(operator_jwts)
+    expires_s = issuer_expiries(operator_jwts).get(claims.issuer, 0)
+    if not strict and not expires_s:
+        return account  # A reload recognizes an unchanged account by its identity.
+    return replace(account, claims=replace(claims, strict=strict, operator_expires_s=expires_s))
+
+
 def with_trusted_accounts(options: Options) -> Options:
     """Return `options` with the system account and all accounts issued by trusted operators."""
     operators = options.operators
     issuers = operators.issuers
-    strict = strict_issuers(operators.jwts)
     issued = [
-        replace(account, claims=replace(account.claims, strict=True)) if account.claims.issuer in strict else account
+        _with_operator_terms(account, account.claims, operators.jwts)
         for account in operators.preloads
         if account.claims and account.claims.issuer in issuers
     ]

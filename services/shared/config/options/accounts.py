@@ -92,7 +92,8 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     """Account settings that only a JWT can express. Times are Unix seconds, 0 if unset.
 
     `permissions` is the default for users. `activations` holds the tokens of imports, and `inactive_imports` the
-    imports that were dropped. With `strict`, the account's identity key cannot issue users.
+    imports that were dropped. With `strict`, the account's identity key cannot issue users. `strict` and
+    `operator_expires_s` come from the JWT of the operator that has signed the account.
     """
 
     jwt: str
@@ -103,6 +104,7 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     expires_s: int = 0
     not_before_s: int = 0
     strict: bool = False
+    operator_expires_s: int = 0
     owns_cluster_traffic: bool = False
     signing_keys: tuple[SigningKey, ...] = ()
     revocations: "Revocations" = ()
@@ -111,6 +113,11 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     activations: "tuple[tuple[Import, Activation], ...]" = ()
     inactive_imports: "tuple[InactiveImport, ...]" = ()
     authorization: ExternalAuthorization | None = None
+
+    @property
+    def logins_end_s(self) -> int:
+        """When the account or its operator expires."""
+        return min(filter(None, (self.expires_s, self.operator_expires_s)), default=0)
 
 
 class AccountTrace(Struct, frozen=True, kw_only=True):

@@ -75,7 +75,8 @@ def _check_changes(old: Options, new: Options) -> None:
 
     _refuse_any(changes.take("server_name", "host", "port", "no_sublist_cache", "no_header_support"))
     _refuse_any(changes.take("max_subscriptions", "max_sub_tokens"))
-    require_same("TrustedOperators", _operators)
+    if not _renews_operators(old, new):
+        require_same("TrustedOperators", _operators)
     require_same("AccountResolver", _resolver)
     require_same("SystemAccount", _system_account)
     _refuse_any(changes.take("no_system_account", "authorization.callout", "authorization", "proxy_protocol"))
@@ -209,6 +210,14 @@ def _system_account(options: Options) -> str:
 
 def _operators(options: Options) -> str:
     return f"[{' '.join((*options.operators.jwts, *options.operators.bare_keys))}]"
+
+
+def _renews_operators(old: Options, new: Options) -> bool:
+    if not old.operators.jwts or old.operators.jwts == new.operators.jwts:
+        return False
+    from services.shared.config.jwt.trusted_accounts import differ_only_in_expiry  # Lazy: only in operator mode.
+
+    return differ_only_in_expiry(old.operators.jwts, new.operators.jwts)
 
 
 _USER: Final = re.compile(r"//[^/@]*@")

@@ -105,7 +105,7 @@ OPERATOR_ROWS = [
     ),
     Row("system_account", p.server_info("system_account"), "@SYSTEM"),
     Row("assert_server_version", LOGIN, OK, operator={"assert_server_version": "2.2.0"}),
-    Row("exp is not enforced", LOGIN, OK, operator={"top": {"exp": PAST}}),
+    Row("exp", LOGIN, OK, operator={"top": {"exp": FUTURE}}),
     *(
         Row(name, p.server_info("trusted_operators_claim", 0, "nats", name), value, operator={name: value})
         for name, value in (("operator_service_urls", ["nats://localhost:4222"]), ("tags", ["a:b"]))
