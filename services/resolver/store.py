@@ -12,7 +12,13 @@ from typing import Final
 
 from services.shared.config.options.operators import ResolverDirectory
 from services.shared.files.atomic_write import fsync_directory
-from services.shared.files.jwt_store import delete_jwt_file, read_deleted_jwts, read_jwt_files, write_jwt_file
+from services.shared.files.jwt_store import (
+    delete_jwt_file,
+    read_deleted_jwts,
+    read_jwt_files,
+    record_delete,
+    write_jwt_file,
+)
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import decode_unverified, get_claim, read_issue_time_s
 
@@ -49,7 +55,7 @@ class ClaimsStore:
         if self._directory is not None:
             self._tokens = read_jwt_files(self._directory.path)
             if self.remembers_deletes:
-                self._deleted = read_deleted_jwts(self._directory.path) | self._deleted
+                self._deleted = read_deleted_jwts(self._directory.path)
             self._expires_s.clear()
             self._digest = reduce(xor, map(_hash, self._tokens.values()), 0)
 
@@ -79,7 +85,7 @@ class ClaimsStore:
     def find_deleted(self, account: str) -> str:
         """Return the record of an account's delete, or an empty string. No JWT up to its issue time is valid any more.
 
-        It is the operator's request, or the account's last JWT if this process has not seen the request.
+        It is the operator's request, or the account's last JWT if an earlier release has deleted it.
         """
         return "" if account in self._tokens else self._deleted.get(account, "")
 
@@ -148,17 +154,19 @@ class ClaimsStore:
 
     def delete(self, account: str, request: str) -> bool:
         """Remove an account on the operator's request, and return whether it existed. May raise OSError."""
-        existed = self.remove(account)
-        if self.remembers_deletes and read_issue_time_s(request) >= read_issue_time_s(self.find_deleted(account)):
+        is_latest = read_issue_time_s(request) >= read_issue_time_s(self.find_deleted(account))
+        if self._directory is not None and self.remembers_deletes and is_latest:
+            # The record comes first, so that no crash leaves the account both absent and free to return.
+            record_delete(self._directory.path, account, request)
             self._deleted[account] = request
-        return existed
+        return self.remove(account)
 
     def remove(self, account: str) -> bool:
         """Remove an account and return whether it existed. May raise OSError."""
         if account not in self._tokens:
             return False
         if self._directory is not None:
-            delete_jwt_file(self._directory.path, account, hard_delete=not self.remembers_deletes)
+            delete_jwt_file(self._directory.path, account)
         self._forget(account)
         return True
 

@@ -21,7 +21,7 @@ def read_jwt_files(directory: str) -> dict[str, str]:
 def read_deleted_jwts(directory: str) -> dict[str, str]:
     """Return what soft deletes have left behind, by account. May raise OSError.
 
-    That is the account's last JWT. From 2.15.4 on, nats-server puts the request to delete it in its place.
+    That is the operator's request. Release 1.2.0, and nats-server before 2.15.4, left the account's last JWT instead.
     """
     return _read_files(directory, _SUFFIX + _DELETED)
 
@@ -62,11 +62,12 @@ def write_jwt_file(directory: str, account: str, token: str, *, syncs_directory:
     write_atomically(os.path.join(directory, account + _SUFFIX), token.encode(), syncs_directory=syncs_directory)
 
 
-def delete_jwt_file(directory: str, account: str, *, hard_delete: bool) -> None:
-    """Delete a JWT file, or rename it to `.deleted` unless `hard_delete` is set. May raise OSError."""
-    path = os.path.join(directory, account + _SUFFIX)
-    if hard_delete:
-        os.unlink(path)
-    else:
-        os.replace(path, path + _DELETED)
+def record_delete(directory: str, account: str, request: str) -> None:
+    """Durably keep the operator's request to delete an account. May raise OSError."""
+    write_atomically(os.path.join(directory, account + _SUFFIX + _DELETED), request.encode())
+
+
+def delete_jwt_file(directory: str, account: str) -> None:
+    """Delete a JWT file durably. May raise OSError."""
+    os.unlink(os.path.join(directory, account + _SUFFIX))
     fsync_directory(directory)

@@ -12,6 +12,7 @@ from services.shared.client.client import Client, RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream
 from services.shared.identity.errors import SUPERSEDED
+from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _ACCOUNTS_PER_REPORT: Final = 500
@@ -77,7 +78,8 @@ class Deployment:
             try:
                 while (message := await inbox.next()).payload:
                     account, _, jwt = message.payload.decode(errors="replace").partition("|")
-                    jwts[account] = jwt
+                    if is_public(account, KeyKind.ACCOUNT):  # A line `-ACCOUNT` has the request to delete that account.
+                        jwts[account] = jwt
             except RequestError as error:
                 raise CommandError(f"cannot read the resolver's JWTs: {error}; --no-jwts leaves them out") from None
         if message.status.startswith("503"):

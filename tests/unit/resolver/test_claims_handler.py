@@ -114,7 +114,10 @@ def test_delete_reaches_the_server_that_missed_it_and_nothing_brings_the_account
 
     restarted = make_handler(tmp_path / "a")
     assert not restarted.merge(pack_line(5, "old"))
-    assert restarted.pack(OTHER_DIGEST, now_s=0) == [b""], "peers take only the operator's request for a delete"
+    late = make_handler(tmp_path / "c")
+    late.merge(pack_line(5, "old"))
+    synchronize(late, restarted)
+    assert late.lookup(ACCOUNT.public) == b"", "a restarted peer still passes the delete on"
     assert restarted.merge(pack_line(8, "new"))
     synchronize(restarted, absent)
     synchronize(absent, restarted)
@@ -138,6 +141,13 @@ def test_delete_that_nats_server_has_recorded_holds(tmp_path: Path) -> None:
     assert not handler.merge(pack_line(7, "old"))
     assert handler.pack(OTHER_DIGEST, now_s=0) == [f"-{ACCOUNT.public}|{request}".encode(), b""]
     assert handler.pack(b"", now_s=0) == [b""], "a tool gets only accounts"
+
+
+def test_delete_that_left_only_the_last_jwt_holds(tmp_path: Path) -> None:
+    (tmp_path / f"{ACCOUNT.public}.jwt.deleted").write_text(pack_line(5, "old").partition("|")[2])
+    handler = make_handler(tmp_path)
+    assert not handler.merge(pack_line(5, "old"))
+    assert handler.pack(OTHER_DIGEST, now_s=0) == [b""], "peers take only the operator's request for a delete"
 
 
 def test_jwt_behind_a_symbolic_link_is_updated(tmp_path: Path) -> None:
