@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
 import trio
@@ -220,9 +221,11 @@ class Router:
         if logins.issuers is None and prepared:
             from services.router.auth.issuers.key_sources import KeyCache
             from services.router.auth.issuers.service import IssuerService
+            from services.router.withdrawn_keys import close_with_withdrawn_keys
 
             cache = KeyCache(self._config.options, router_number=self._plan.router_number)
-            logins.issuers = IssuerService(self._nursery, cache, self._core.log)
+            on_withdrawn = partial(close_with_withdrawn_keys, self._core)
+            logins.issuers = IssuerService(self._nursery, cache, self._core.log, on_withdrawn=on_withdrawn)
             self._start_jwt_expiry()
         if logins.issuers is not None:
             logins.issuers.apply(prepared)

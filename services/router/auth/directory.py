@@ -122,6 +122,8 @@ class JwtCredentials(Struct, frozen=True, kw_only=True):
     expiry_error: str = ""
     claims_json: bytes = b""
     """The claims of an identity provider's token. `issuer` is then the provider's URL, and `jwt` is empty."""
+    key_fingerprint: str = ""
+    """Identifies the provider's key that has signed that token."""
 
     __repr__ = repr_without("jwt")
 

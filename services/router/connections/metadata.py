@@ -84,6 +84,8 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The user JWT of an auth callout reply. Unlike `jwt`, it is never reported."""
     token_claims: bytes = b""
     """The claims of an issuer's token, for a reload. They are never reported."""
+    token_key: str = ""
+    """The fingerprint of the key that has signed that token."""
 
     # Set for the users of an auth callout and of issuers, which the configuration does not list.
     granted_permissions: Permissions | None = None
@@ -137,6 +139,7 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
             jwt="" if is_callout else user.credentials.jwt,
             callout_jwt=user.credentials.jwt if is_callout else "",
             token_claims=user.credentials.claims_json,
+            token_key=user.credentials.key_fingerprint,
             granted_permissions=authorized.permissions if is_granted else None,
             granted_expires_ns=user.credentials.expires_ns if is_granted else None,
             bearer=user.credentials.bearer,

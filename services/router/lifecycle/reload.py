@@ -229,6 +229,7 @@ def _recheck_token(metadata: ConnectionMetadata, after: AuthDirectory) -> Rechec
 
     session = TokenSession(
         claims_json=metadata.token_claims,
+        key_fingerprint=metadata.token_key,
         expires_ns=metadata.granted_expires_ns or 0,
         lang=metadata.lang,
         listener=metadata.listener,

@@ -169,6 +169,21 @@ async def test_thousand_logins_during_rotation_outage_and_restart(provider, flee
     assert await answer_to(fleet["n"], withdrawn) == REFUSED
 
 
+@pytest.mark.parametrize("next_id", ["next", "first"], ids=["withdrawn", "replaced"])
+async def test_connections_end_with_the_key_of_their_token(provider, login, next_id):
+    provider.keys = [SigningKey("first")]
+    async with start(config(provider, more='keys_refresh: "1s"')) as server:
+        ending = await login(server, auth_token=provider.token())
+        kept = SigningKey("kept")
+        provider.keys.append(kept)
+        staying = await login(server, auth_token=provider.token())
+        await reload(server, config(provider, TILLS.replace("orders", "sales"), 'keys_refresh: "1s"'))
+        await ending.ping_pong()
+        provider.keys = [SigningKey(next_id), kept]
+        await ending.expect_closed()
+        await staying.ping_pong()
+
+
 async def test_unknown_keys_cause_few_fetches_and_hold_up_no_other_login(provider, dial):
     async with start(config(provider)) as server:
         assert await answer_to(server, provider.token()) == PONG

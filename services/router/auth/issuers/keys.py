@@ -5,8 +5,10 @@ Each key serves one algorithm. A token only selects a key by its ID: the `jwk`, 
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Any, Final
 
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt import PyJWK, PyJWTError
 
 from services.router.auth.issuers.tokens import ALGORITHMS, ED25519, Token, TokenError, show
@@ -30,12 +32,13 @@ class UnknownKeyError(TokenError):
 
 
 class KeySet:
-    """The usable keys of a JWK Set, whose text is `document`."""
+    """The usable keys of a JWK Set, whose text is `document`. `fingerprints` identify the keys whatever their IDs are."""
 
-    __slots__ = ("_keys", "document")
+    __slots__ = ("_keys", "document", "fingerprints")
 
     def __init__(self, keys: list[PyJWK], document: bytes) -> None:
         self.document = document
+        self.fingerprints = {key: _fingerprint(key) for key in keys}
         self._keys = dict[str, list[PyJWK]]()
         for key in keys:
             self._keys.setdefault(key.key_id or "", []).append(key)
@@ -47,8 +50,8 @@ class KeySet:
     def has(self, key_id: str) -> bool:
         return bool(self._keys.get(key_id))
 
-    def verify(self, token: Token) -> None:
-        """Raise TokenError unless one of the keys has signed the token."""
+    def verify(self, token: Token) -> str:
+        """Return the fingerprint of the key that has signed the token. Raise TokenError if none has."""
         if not self.has(token.key_id):
             raise UnknownKeyError(f"the server has no key {show(token.key_id)} of the token's issuer")
         keys = [key for key in self._keys[token.key_id] if key.algorithm_name == token.algorithm]
@@ -58,6 +61,11 @@ class KeySet:
             raise TokenError("the token has no key ID, and the issuer has several keys")
         if not keys[0].Algorithm.verify(token.signed, keys[0].key, token.signature):
             raise TokenError("the token's signature is wrong")
+        return self.fingerprints[keys[0]]
+
+
+def _fingerprint(key: PyJWK) -> str:
+    return sha256(key.key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()[:32]
 
 
 NO_KEYS: Final = KeySet([], b"")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Set
 from functools import partial
 from typing import NamedTuple
 
@@ -31,9 +32,17 @@ def prepare_issuers(options: Options) -> list[PreparedIssuer]:
 
 
 class IssuerService:
-    """Runs a `KeyKeeper` for each configured issuer."""
+    """Runs a `KeyKeeper` for each configured issuer.
 
-    def __init__(self, nursery: trio.Nursery, cache: KeyCache, log: Logger) -> None:
+    `on_withdrawn` gets an issuer's URL, and the fingerprints of the keys that a fetch shows it to have dropped.
+    """
+
+    def __init__(
+        self, nursery: trio.Nursery, cache: KeyCache, log: Logger, *, on_withdrawn: Callable[[str, Set[str]], None]
+    ) -> None:
+        self._on_withdrawn = on_withdrawn
+        self._trusted = dict[str, set[str]]()
+        """By issuer, the fingerprints of the keys that open connections may have logged in with."""
         self._nursery = nursery
         self._cache = cache
         self._log = log
@@ -68,12 +77,13 @@ class IssuerService:
             origin = self._origins[issuer.url] = (issuer.keys.file, issuer.keys.url)
             earlier = previous[issuer.url] if previous_origins.get(issuer.url) == origin else None
             keys = file_keys if issuer.keys.file else self._find_known_keys(issuer, earlier)
+            self._trusted.setdefault(issuer.url, set()).update(keys.fingerprints.values())
             keeper = KeyKeeper(
                 issuer.url,
                 keys,
                 refresh_s=issuer.keys.refresh_ns / 1e9,
                 fetch=partial(self._fetch, issuer),
-                on_fetched=partial(self._save, issuer),
+                on_fetched=partial(self._on_fetched, issuer),
                 log=self._log,
             )
             if earlier is not None:
@@ -101,6 +111,14 @@ class IssuerService:
             except KeySetError as error:
                 reason = str(error)
         raise KeySetError(reason)
+
+    async def _on_fetched(self, issuer: IssuerOptions, keys: KeySet) -> None:
+        current = set(keys.fingerprints.values())
+        withdrawn = self._trusted[issuer.url] - current
+        self._trusted[issuer.url] = current
+        if withdrawn:
+            self._on_withdrawn(issuer.url, withdrawn)
+        await self._save(issuer, keys)
 
     async def _save(self, issuer: IssuerOptions, keys: KeySet) -> None:
         name = (issuer.url, issuer.keys.url)

@@ -49,6 +49,7 @@ class TokenSession(Struct, frozen=True, kw_only=True):
     """How a connection logged in with a token. `claims_json` holds the verified claims."""
 
     claims_json: bytes
+    key_fingerprint: str
     expires_ns: int
     lang: str
     listener: ListenerKind
@@ -71,10 +72,11 @@ def check_token(
         check_audience(token.claims, issuer)
         expires_ns = check_times(token.claims, now_ns=context.now_ns)
         assert context.issuer_keys is not None, "a server with issuers has their keys"
-        context.issuer_keys(issuer.url).verify(token)
+        key_fingerprint = context.issuer_keys(issuer.url).verify(token)
         identity = UserIdentity(user=read_user_name(token.claims, issuer))
         session = TokenSession(
             claims_json=token.claims_json,
+            key_fingerprint=key_fingerprint,
             expires_ns=expires_ns,
             lang=connect_options.lang,
             listener=context.listener,
@@ -123,6 +125,7 @@ def _authorize(
         jwt="",
         issuer=issuer.url,
         claims_json=session.claims_json,
+        key_fingerprint=session.key_fingerprint,
         max_payload_bytes=UNLIMITED,
         max_subscriptions=UNLIMITED,
         expires_ns=session.expires_ns,
