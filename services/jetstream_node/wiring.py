@@ -334,8 +334,7 @@ def build_api(core: Core) -> Api:
         publisher=publisher,
         interest=core.interest,
         log=log,
-        # Plaintext must not be written to the directory of an encrypted store.
-        spool_directory=None if settings.options.encryption_key else settings.directory,
+        spool_directory=settings.directory,
         max_payload=lambda: settings.max_payload,
         has_gateway=core.nodes.local.has_gateway,
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import IO, Final
@@ -44,7 +43,6 @@ INTEREST_TIMEOUT_S: Final = 2.0
 GATEWAY_DELAY_S: Final = 0.5
 """Head start for the interest in an upload subject, which crosses a gateway on another connection than the response."""
 CHUNK_BYTES: Final = 1 << 20
-IN_MEMORY_BYTES: Final = 16 << 20
 _ACK_PREFIX: Final = "$JS.SNAPSHOT.ACK"
 _RESTORE_PREFIX: Final = "$JS.SNAPSHOT.RESTORE"
 
@@ -59,7 +57,7 @@ class BackupTransfers:
         publisher: Publisher,
         interest: InterestWatches,
         log: Logger,
-        spool_directory: str | None,
+        spool_directory: str,
         max_payload: Callable[[], int],
         has_gateway: bool,
     ) -> None:
@@ -228,9 +226,11 @@ class BackupTransfers:
         on_received: Callable[[IO[bytes], bytes], Awaitable[bytes]],
     ) -> int:
         """Spool chunks until the upload ends or times out. Return the number of bytes received."""
+        from services.jetstream_node.backup.spool import open_spool  # Lazy: it loads `cryptography`.
+
         account = subscriptions[0].account
         try:
-            with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES, dir=self._spool_directory) as spool:
+            with open_spool(self._spool_directory) as spool:
                 while True:
                     with trio.move_on_after(TIMEOUT_S) as scope:
                         event = await chunks.receive()
