@@ -326,6 +326,7 @@ def _negotiated_options(remote: RemoteOptions) -> tuple[object, ...]:
         remote.isolate,
         remote.request_isolation,
         remote.migrate_leaders_after_ns,
+        frozenset(() if remote.tls is None else remote.tls.pinned_certs),
     )
 
 

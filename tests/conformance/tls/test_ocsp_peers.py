@@ -239,6 +239,13 @@ async def test_reload_turns_checks_on_and_off(
     assert not (tmp_path / "cache").exists()
 
 
+async def test_block_of_options_turns_the_checks_on(responder: OcspResponder, tmp_path: Path) -> None:
+    config = configuration(responder, tmp_path).replace("ocsp_peer { verify: true,", "ocsp_peer {")
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        assert await admits(server, responder.issue("good"), tmp_path)
+        assert not await admits(server, responder.issue("revoked", answer=Answer(status="revoked")), tmp_path)
+
+
 def test_peer_checks_need_verify(server_kind: ServerKind, tmp_path: Path) -> None:
     code, output = expect_start_failure(server_kind, config=issue("own", CA).tls_block(tmp_path, "ocsp_peer: true"))
     assert code != 0 and "OCSP peer verification for client connections requires TLS verify" in output

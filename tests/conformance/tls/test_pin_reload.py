@@ -55,3 +55,13 @@ async def test_unpinned_server_is_closed(link: str, tmp_path: Path) -> None:
         remove_pin(listener, peer)
         await eventually(lambda: "due to pinned certs reload" in listener.log_text())
         await eventually(lambda: "certificate not pinned" in listener.log_text(), within_s=30, what="a new handshake")
+
+
+async def test_unpinned_hub_is_closed(tmp_path: Path) -> None:
+    root = issue("root", CA, LOOPBACK)
+    dialing = issue("peer", LOOPBACK, issuer=root).tls_block(tmp_path, f'pinned_certs: ["{pin_of(root)}"]')
+    kinds = (ServerKind.NATSFLEET, ServerKind.NATSFLEET)
+    async with linked_pair(kinds, "leafnode", listening=root.tls_block(tmp_path), dialing=dialing) as (hub, leafnode):
+        await assert_linked(hub, leafnode)
+        remove_pin(leafnode, root)
+        await eventually(lambda: "certificate not pinned" in leafnode.log_text(), within_s=30, what="a new handshake")

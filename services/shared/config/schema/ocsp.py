@@ -45,14 +45,14 @@ def parse_ocsp_cache(entry: Entry) -> OcspCacheOptions:
 
 
 def parse_ocsp_peer(entry: Entry) -> OcspPeerOptions | None:
-    """Return None if the checks are off. As in nats-server, a block needs `verify: true` to turn them on."""
+    """Return None if the checks are off. A block turns them on unless it has `verify: false`."""
     data = entry.value.data
     if isinstance(data, bool):
         return OcspPeerOptions() if data else None
     if not isinstance(data, dict):
         raise entry.error(f"error parsing ocsp peer config: unsupported type {go_type(data)}")
     fields = read_block(data, _PEER_RULES, entry.context)
-    return apply_fields(OcspPeerOptions(), fields) if fields.pop("verify", False) else None
+    return apply_fields(OcspPeerOptions(), fields) if fields.pop("verify", True) else None
 
 
 def parse_mode(entry: Entry) -> str:
