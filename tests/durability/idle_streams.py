@@ -22,7 +22,7 @@ from tests.kit.servers import ServerKind
 IDLE_STREAMS = "12-idle"
 """Takes the place of a version in `archive_path`."""
 _VERSION_MARKER = b"\xff" * 8
-_VERSIONS = (2, 5, 10, 12)
+_VERSIONS = (2, 5, 10, 12, 13)
 
 
 def read_store_format(store):

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 import trio
 
+from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
 from tests.durability.idle_streams import IDLE_STREAMS, list_checkpoint_formats, read_store_format
 from tests.durability.test_formats import check_contents, check_orders, unpack
 from tests.durability.write_stores import SAMPLES, stores
@@ -48,6 +49,25 @@ async def test_cluster_is_converted_without_a_node_that_is_down(fleet):
         await check_orders(js)
     await cluster.start("n3").wait_for_log("n3", "converted its store from format 1 to format 12")
     await wait_converted(cluster.store("n3"))
+
+
+async def test_store_of_the_previous_release_keeps_its_format_until_it_is_finalized(fleet):
+    unpack("plain", fleet.folder, STORE_FORMAT_MIN)
+    cluster = JetStreamCluster(fleet, 1)
+    store = cluster.store("n1")
+    await cluster.start().wait_healthy()
+    async with cluster.client() as js:
+        await check_orders(js)
+    await cluster.stop("n1")
+    assert read_store_format(store) == STORE_FORMAT_MIN
+    assert max(list_checkpoint_formats(store)) == STORE_FORMAT_MIN
+
+    await cluster.start(more="fleet { auto_finalize: true }").wait_healthy()
+    await eventually(lambda: read_store_format(store) == STORE_FORMAT_MAX, within_s=RECOVERY_S)
+    async with cluster.client() as js:
+        assert (await js.publish("ORDERS.new"))["seq"] == 23
+    await cluster.stop("n1")
+    assert max(list_checkpoint_formats(store)) == STORE_FORMAT_MAX
 
 
 def describe_files(store):

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from services.shared.identity.nkeys import KeyKind, generate, public_key
+from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
 from services.shared.wire.stored_formats import UPGRADE_PATHS
 from tests.cluster.jetstream.test_placement import TAGS, get_peer_names, wait_for_stream
 from tests.durability.idle_streams import IDLE_STREAMS, read_store_format
@@ -56,6 +57,18 @@ def test_upgrade_from_a_release_and_rollback_lose_nothing(host, tmp_path, releas
     script = script_with_mqtt(release / "source/deploy/cluster/run", tmp_path)
     with plain_cluster(tmp_path, release, script), edge_site(tmp_path, release, release / "source"), mqtt_workload():
         print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
+
+
+def test_finalizing_ends_the_way_back_to_the_release(host, tmp_path, release):
+    stores = [tmp_path / name for name in ("n1", "n2", "n3")]
+    unpack("cluster", tmp_path, STORE_FORMAT_MIN)
+    (tmp_path / "local").mkdir()
+    (tmp_path / "local/own.conf").write_text("accounts { APP { jetstream: enabled } }")
+    with plain_cluster(tmp_path, release, release / "source/deploy/cluster/run"):
+        assert "replaced 3 nodes" in roll(tmp_path, "--to", installed_build() / "bin/natsfleet", "--allow-memory-loss")
+        assert [read_store_format(store) for store in stores] == [STORE_FORMAT_MIN] * 3
+        assert f"finalized at format {STORE_FORMAT_MAX}" in roll(tmp_path, "--finalize")
+        assert f"cannot read format {STORE_FORMAT_MAX}" in roll(tmp_path, "--rollback", fails=True)
 
 
 @pytest.mark.parametrize(("source", "target"), [("n1", "n2"), ("n2", "n1")])

@@ -18,14 +18,17 @@ pub enum Format {
     V9 = 9,
     V10 = 10,
     V12 = 12,
+    V13 = 13,
 }
 
 impl Format {
     /// The newest format of this release.
-    pub const NEWEST: Self = Self::V12;
+    pub const NEWEST: Self = Self::V13;
     /// The format of the previous release. A stream in an earlier one is converted, so that is only loaded and replayed.
     pub const OLDEST_WRITTEN: Self = Self::V12;
-    const ALL: [Self; 8] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9, Self::V10, Self::V12];
+    /// Every format that this release reads, oldest first.
+    pub const ALL: [Self; 9] =
+        [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9, Self::V10, Self::V12, Self::V13];
 
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
@@ -202,6 +205,11 @@ mod tests {
     #[test]
     fn no_store_gets_entries_of_a_converted_format() {
         assert_eq!([1, 3, 5, 11, 12].map(Format::for_store), [Format::V12; 5]);
+    }
+
+    #[test]
+    fn finalized_store_gets_entries_of_the_newest_format() {
+        assert_eq!(Format::for_store(13), Format::NEWEST);
     }
 
     #[test]

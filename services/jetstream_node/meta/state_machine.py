@@ -24,7 +24,7 @@ from services.shared.wire.go_json.fields import OmitDefault
 from services.shared.wire.stored_formats import FIRST_LEADER_FORMAT, SEATS_FORMAT
 
 FIRST_GROUP: Final = 1
-VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12)
+VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
 STREAMS_PER_STEP: Final = 64

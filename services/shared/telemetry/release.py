@@ -17,7 +17,7 @@ PRODUCT_VERSION: Final = "1.2.0"
 
 STORE_FORMAT_MIN: Final = 12
 """The oldest stored format that this build writes: that of the previous release. It converts an older store."""
-STORE_FORMAT_MAX: Final = 12
+STORE_FORMAT_MAX: Final = 13
 """The newest stored format that this build can read (docs/formats.md)."""
 
 SERVER_PROGRAM: Final = "nats-server"

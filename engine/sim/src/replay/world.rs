@@ -73,8 +73,7 @@ fn blame(at: usize) -> impl Fn(String) -> String {
 impl World {
     fn new(seed: u64, is_traced: bool) -> Result<Self, String> {
         let mut rng = SimRng::new(seed);
-        let format = [Format::V1, Format::V2, Format::V5, Format::V7, Format::V8, Format::V9, Format::V10, Format::V12]
-            [rng.below(8)];
+        let format = Format::ALL[rng.below(Format::ALL.len())];
         let drawn = stream_configs::draw_new(format, &mut rng);
         let config = serde_json::from_value(drawn.clone()).map_err(|error| error.to_string())?;
         let mut open = || Replica::open(draw_files(&mut rng), &config, &mut rng).map(|(replica, _)| replica);
