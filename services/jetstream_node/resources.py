@@ -36,6 +36,7 @@ from services.shared.linux.mounts import read_mount
 from services.shared.linux.process import cpu_limit
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
+from services.shared.wire.lines import escape_argument
 
 PROCESSES_BYTES: Final = 112 << 20
 """The roles of an idle node, and their buffers of fixed size."""
@@ -189,7 +190,7 @@ def register_accounts(engine: ForwardingEngine, options: Options, numbers: Accou
     """Register the account names used on the role link with the engine."""
     system = system_account(options)
     for name in account_names(options):
-        engine.register_account(numbers.number(name), name, system=name == system, slot=0)
+        engine.register_account(numbers.number(name), escape_argument(name), system=name == system, slot=0)
 
 
 def cluster_subjects(options: Options, file: NodeFile) -> ClusterSubjects:

@@ -172,11 +172,10 @@ impl ForwardingEngine {
 
     /// Sets an account's name on server connections. With `system`, internal subscriptions are propagated too.
     ///
-    /// `slot` is the account's slot in the route pool. An account with a dedicated route has none.
+    /// `name` must be one argument of a protocol line. `slot` is the account's slot in the route pool. An account with
+    /// a dedicated route has none.
     #[pyo3(signature = (number, name, *, system, slot))]
-    fn register_account(&self, number: u32, name: &str, system: bool, slot: Option<u32>) {
-        // The name must be a single argument in a control line.
-        let name = name.replace(' ', "%20").replace('\t', "%09").replace('\r', "%0D").replace('\n', "%0A");
+    fn register_account(&self, number: u32, name: String, system: bool, slot: Option<u32>) {
         self.submit(move |engine, _| engine.register_account(number, name.as_bytes(), system, slot));
     }
 

@@ -171,7 +171,8 @@ class ForwardingEngine:
     def register_account(self, number: int, name: str, *, system: bool, slot: int | None) -> None:
         """Sets an account's name on server connections. With `system`, internal subscriptions are propagated too.
 
-        `slot` is the account's slot in the route pool. An account with a dedicated route has none.
+        `name` must be one argument of a protocol line. `slot` is the account's slot in the route pool. An account with
+        a dedicated route has none.
         """
     def remove_remote_interest(self, cid: int, account: str) -> None:
         """Removes the interest that a remote server registered in an account over this connection."""

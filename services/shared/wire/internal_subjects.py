@@ -9,6 +9,8 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from services.shared.wire.lines import escape_argument
+
 CLUSTER_PREFIX: Final = "$NF."
 NODE_PREFIX: Final = "$NF.NODE."
 """Subjects with this prefix do not cross routes either."""
@@ -64,7 +66,6 @@ ACCOUNTS_SYNC: Final = f"{NODE_PREFIX}RESOLVER.SYNC"
 ACCOUNT_LOOKUP: Final = f"{NODE_PREFIX}RESOLVER.LOOKUP"
 ACCOUNT_LOOKUP_DONE: Final = f"{NODE_PREFIX}RESOLVER.DONE"
 ACCOUNTS_ACK: Final = f"{NODE_PREFIX}RESOLVER.ACK"
-_ACCOUNT_ESCAPES: Final = str.maketrans({" ": "%20", "\t": "%09", "\r": "%0D", "\n": "%0A"})
 
 
 def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) -> str:
@@ -84,8 +85,7 @@ def stream_subject_queue(
     """
     rollups = "r" if allows_rollups else "-"
     acks = "w" if is_work_queue else "-"
-    # This is the account's name as the engine writes it in protocol lines.
-    account = account.translate(_ACCOUNT_ESCAPES)
+    account = escape_argument(account)
     return f"{CLUSTER_PREFIX}CLAIM.STREAM.{stream}.{account}.{rollups}{acks}{acking_group or 0}"
 
 

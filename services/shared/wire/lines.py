@@ -1,7 +1,8 @@
 """Text that goes into a header or a protocol line.
 
-CR and LF end a line for some parser, and a zero byte ends the text for a client in C. Whoever chose text with one of them
-could add a header or a protocol operation in the server's name. The engine's counterpart is `protocol/line_text.rs`.
+CR and LF end a line for some parser, and a zero byte ends the text for a client in C. A client or a peer that chose text
+with one of them could add a header or a protocol operation in the server's name. The engine's counterpart is
+`protocol/line_text.rs`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from services.shared.wire.quote import quote
 _BREAK: Final = re.compile(r"[\r\n\0]")
 _SEPARATOR: Final = re.compile(r"[ \t\r\n\0]")
 _ESCAPES: Final = str.maketrans({"\r": "%0D", "\n": "%0A", "\0": "%00"})
+_ARGUMENT_ESCAPES: Final = _ESCAPES | str.maketrans({" ": "%20", "\t": "%09"})
 
 
 class LineError(ValueError):
@@ -34,6 +36,11 @@ def is_argument(text: str) -> bool:
 def escape(text: str) -> str:
     """Percent-encode line breaks and zero bytes. This is for text that cannot be refused, such as an error's."""
     return text.translate(_ESCAPES)
+
+
+def escape_argument(text: str) -> str:
+    """Percent-encode what `is_argument` refuses. Protocol lines between servers have an account's name in this form."""
+    return text.translate(_ARGUMENT_ESCAPES)
 
 
 def encode_line(text: str) -> bytes:

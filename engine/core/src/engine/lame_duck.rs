@@ -84,7 +84,9 @@ impl Engine {
     #[cold]
     pub(super) fn close_unserved(&mut self, slot: u32, reply: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.unanswered.iter_mut().for_each(|unanswered| unanswered.on_delivery(reply));
+        if let Some(unanswered) = &mut conn.unanswered {
+            unanswered.on_delivery(reply);
+        }
         let cid = conn.admission.cid;
         if !self.evictions.pending.iter().any(|eviction| eviction.cid == cid) {
             self.close_when_answered(cid, CloseReason::ServerShutdown, None, now_ns);
@@ -123,7 +125,9 @@ impl Engine {
             let Some(conn) = self.conns.by_cid_mut(*cid) else { continue };
             conn.paused |= *pause_ns <= now_ns;
             conn.unanswered.take_if(|_| *pause_ns + PAUSE_NS <= now_ns);
-            conn.unanswered.iter_mut().for_each(|unanswered| unanswered.forget_lost(now_ns));
+            if let Some(unanswered) = &mut conn.unanswered {
+                unanswered.forget_lost(now_ns);
+            }
         }
         self.close_answered();
     }

@@ -7,7 +7,7 @@
 //! them is closed; a denied message from a hub is only dropped. [Enrolled sites](super::sites) have stricter rules.
 
 use crate::cluster::LOOP_PREFIX;
-use crate::engine::rights::{needs_rights_check, to_parts, Verdict};
+use crate::engine::rights::{needs_rights_check, to_parts, Headers, Verdict};
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
@@ -86,7 +86,8 @@ impl Engine {
         if !needs_rights_check(conn, account, !p.reply.is_empty() || p.header_bytes.is_some()) && !is_api(p.reply) {
             return Verdict::Allowed;
         }
-        self.judge_rights(slot, account_id, to_parts(p.subject, p.header_bytes, p.body), p.reply, now_ns)
+        let message = to_parts(p.subject, p.header_bytes, p.body);
+        self.judge_rights(slot, account_id, message, p.reply, Headers::MayChange, now_ns)
     }
 
     /// Publishes a message received from a leafnode or hub.

@@ -4,7 +4,7 @@
 //! precomputed frame prefix and the tail from the input.
 
 use crate::connections::is_reserved_reply;
-use crate::engine::rights::{needs_rights_check, to_parts, Verdict};
+use crate::engine::rights::{needs_rights_check, to_parts, Headers, Verdict};
 use crate::engine::Engine;
 use crate::monitoring::{RefusalCause, Violation};
 use crate::mqtt::headers::{push_number, requested_qos, PLAIN};
@@ -56,7 +56,7 @@ impl Engine {
     #[inline(never)]
     fn publish_checked(&mut self, slot: u32, account: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
         let message = to_parts(p.subject, p.header_bytes, p.body);
-        match self.judge_rights(slot, account, message, p.reply, now_ns) {
+        match self.judge_rights(slot, account, message, p.reply, Headers::MayChange, now_ns) {
             Verdict::Allowed => self.publish_admitted(slot, p, buffer, now_ns),
             Verdict::Confined(headers) => {
                 self.publish_confined(slot, Parts { headers: &headers, ..message }, p.reply, now_ns)

@@ -18,7 +18,15 @@ use crate::subjects::reserved::is_consumer_feedback;
 /// An error response shows this much of a subject.
 const SHOWN_BYTES_MAX: usize = 256;
 
+/// Whether the caller can publish a message with other headers. If not, one that would be confined is refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Headers {
+    MayChange,
+    Fixed,
+}
+
 /// What becomes of a message that has been checked.
+#[derive(PartialEq, Eq)]
 pub(super) enum Verdict {
     Allowed,
     /// It is published with this header block.
@@ -54,36 +62,21 @@ impl Engine {
         account: u32,
         message: Parts<'_>,
         reply: &[u8],
+        headers: Headers,
         now_ns: u64,
     ) -> Verdict {
         let Some(sender) = self.sender(slot, account) else { return Verdict::Refused };
         let Err(refusal) = sender.check_message(message, reply) else { return Verdict::Allowed };
-        if matches!(refusal, Refusal::Restore(_)) {
-            let headers = with_confined(message.headers);
+        if headers == Headers::MayChange && matches!(refusal, Refusal::Restore(_)) {
+            let confined = with_confined(message.headers);
             // A leafnode would close its connection on a message that has outgrown the limit.
-            if (headers.len() + message.payload.len()) as u64 <= sender.conn.admission.payload_max {
-                return Verdict::Confined(headers);
+            if (confined.len() + message.payload.len()) as u64 <= sender.conn.admission.payload_max {
+                return Verdict::Confined(confined);
             }
         }
         self.report_refusal(slot, message.subject, &refusal);
         self.answer_refusal(account, reply, &refusal, now_ns);
         Verdict::Refused
-    }
-
-    /// Like `judge_rights`, for a message whose headers cannot change. Returns whether it may be published.
-    pub(super) fn check_rights(
-        &mut self,
-        slot: u32,
-        account: u32,
-        message: Parts<'_>,
-        reply: &[u8],
-        now_ns: u64,
-    ) -> bool {
-        let Some(sender) = self.sender(slot, account) else { return false };
-        let Err(refusal) = sender.check_message(message, reply) else { return true };
-        self.report_refusal(slot, message.subject, &refusal);
-        self.answer_refusal(account, reply, &refusal, now_ns);
-        false
     }
 
     /// Like `judge_rights`, for a request of the account `requester` that a service import takes to `remote`.
@@ -125,9 +118,13 @@ impl Engine {
             return false;
         }
         // The server of the consumer, or that of its leafnode, has chosen or checked an ack subject.
-        let is_trusted = conn.admission.permissions.is_none() && is_consumer_feedback(message.reply);
+        if conn.admission.permissions.is_none() && is_consumer_feedback(message.reply) {
+            return true;
+        }
         let parts = to_parts(subject, message.header_bytes, message.body);
-        is_trusted || self.check_rights(message.from, message.account, parts, message.reply, message.now_ns)
+        let verdict =
+            self.judge_rights(message.from, message.account, parts, message.reply, Headers::Fixed, message.now_ns);
+        verdict == Verdict::Allowed
     }
 
     #[cold]

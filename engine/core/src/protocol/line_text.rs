@@ -1,7 +1,7 @@
 //! Text that goes into a header or a protocol line.
 //!
-//! CR and LF end a line for some parser, and a zero byte ends the text for a client in C. Whoever chose text with one of
-//! them could add a header or a protocol operation in the server's name.
+//! CR and LF end a line for some parser, and a zero byte ends the text for a client in C. A client or a peer that chose text
+//! with one of them could add a header or a protocol operation in the server's name.
 
 use std::borrow::Cow;
 

@@ -11,6 +11,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.routes.pool import PoolConfig
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.engine.native import ForwardingEngine
+from services.shared.wire.lines import escape_argument
 
 
 def build_pool_config(
@@ -37,5 +38,5 @@ def register_accounts(
     """Register account names and pool slots with the engine."""
     for name in accounts:
         engine.register_account(
-            numbers.number(name), name, system=name == system_account, slot=pool_config.slot_of(name)
+            numbers.number(name), escape_argument(name), system=name == system_account, slot=pool_config.slot_of(name)
         )

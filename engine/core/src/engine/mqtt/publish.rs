@@ -2,7 +2,7 @@
 
 use super::Entry;
 use crate::connections::is_reserved_reply;
-use crate::engine::rights::needs_rights_check;
+use crate::engine::rights::{needs_rights_check, Headers, Verdict};
 use crate::engine::Engine;
 use crate::mqtt::codec::properties::{CORRELATION_DATA, RESPONSE_TOPIC, TOPIC_ALIAS};
 use crate::mqtt::codec::{reason, PacketError, Publish, Version};
@@ -108,7 +108,8 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return false };
         let account_id = conn.admission.account;
         let Some(account) = self.accounts.get(account_id) else { return false };
-        !needs_rights_check(conn, account, true) || self.check_rights(slot, account_id, message, response, now_ns)
+        !needs_rights_check(conn, account, true)
+            || self.judge_rights(slot, account_id, message, response, Headers::Fixed, now_ns) == Verdict::Allowed
     }
 
     /// Like `check_mqtt_rights`, for a message that the session publishes later.
