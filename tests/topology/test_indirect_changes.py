@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import signal
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -54,6 +56,28 @@ async def test_response_cannot_roll_up_a_stream_of_other_subjects(fleet):
 
         await admin.api("STREAM.UPDATE.LOG", name="LOG", subjects=["log.>"], allow_rollup_hdrs=True)
         assert 'with Reply of "log.guest"' in await find_error(guest, request(get, "log.guest"))
+
+
+async def test_rollup_of_a_whole_stream_empties_only_that_stream_and_its_mirror(fleet):
+    async with admin_and_guest(fleet, "own") as (admin, guest):
+        await admin.create_stream("OWN", subjects=["own"], allow_rollup_hdrs=True, republish={"dest": "AGAIN.>"})
+        await admin.create_stream("MIRROR", subjects=[], mirror={"name": "OWN"}, allow_rollup_hdrs=True)
+        await admin.create_stream("MERGED", sources=[{"name": "OWN"}], allow_rollup_hdrs=True)
+        await admin.create_stream("AGAIN", allow_rollup_hdrs=True)
+        for subject in ("MERGED.other", "AGAIN.other", "own"):
+            await admin.publish(subject)
+        await admin.wait_for_messages("MERGED", 2)
+        assert not await find_error(guest, Attempt("own", headers=("A: b", "Nats-Rollup:ALL ")).encode())
+
+        async def count_up_to(stream, seq):
+            state = await admin.state(stream)
+            return state["last_seq"] == seq and state["messages"]
+
+        assert await eventually(lambda: count_up_to("MIRROR", 2)) == 1
+        for stream in ("MERGED", "AGAIN"):
+            assert await eventually(partial(count_up_to, stream, 3)) == 3
+            copied = (await admin.api(f"STREAM.MSG.GET.{stream}", seq=3))["message"]
+            assert b"\r\nA: b\r\nNatsfleet-Original-Rollup: all\r\n" in base64.b64decode(copied["hdrs"])
 
 
 @pytest.mark.parametrize("acks", [[], ["$JS.ACK.JOBS.worker.>"]], ids=["without_acks", "with_acks"])

@@ -174,6 +174,13 @@ def purged_by_subject(history: History) -> bool:
     )
 
 
+def copied_full_rollup(history: History) -> bool:
+    """A message with `Nats-Rollup: all` may have reached a stream that sources or republishes."""
+    publishes = (step.operation for step in history.steps if isinstance(step.operation, Publish))
+    has_rollup = any(publish.headers.get("Nats-Rollup", "").lower() == "all" for publish in publishes)
+    return has_rollup and (history.has("STREAM", sources=True) or history.has("STREAM", republish=True))
+
+
 def purged_after_nak(history: History) -> bool:
     has_nak = False
     for operation in (step.operation for step in history.steps):

@@ -1,5 +1,7 @@
 //! Parsing of `Nats-*` publish headers, and header block encoding.
 
+use std::borrow::Cow;
+
 use natsfleet_core::protocol::line_text;
 
 use crate::encoding::times::SECOND_NS;
@@ -93,6 +95,28 @@ pub(crate) fn without_header(headers: &[u8], name: &[u8]) -> Vec<u8> {
         push_without(&mut out, headers, |other| other == name, |_| {});
     }
     out
+}
+
+/// Renames `Nats-Rollup: all`, as in a dead letter. Its publisher had the right to empty one stream, and not the others
+/// that the message is copied to.
+#[inline]
+pub(crate) fn disable_full_rollup(headers: &[u8]) -> Cow<'_, [u8]> {
+    let is_full_rollup = |line: &[u8]| {
+        line.strip_prefix(b"Nats-Rollup:").is_some_and(|value| value.trim_ascii().eq_ignore_ascii_case(b"all"))
+    };
+    let lines = headers.split_inclusive(|&byte| byte == b'\n');
+    if !lines.clone().any(is_full_rollup) {
+        return Cow::Borrowed(headers);
+    }
+    let mut out = Vec::new();
+    for line in lines {
+        if is_full_rollup(line) {
+            push_line(&mut out, "Natsfleet-Original-Rollup", b"all");
+        } else {
+            out.extend_from_slice(line);
+        }
+    }
+    Cow::Owned(out)
 }
 
 fn set_once<T>(slot: &mut Option<T>, value: Option<T>) {

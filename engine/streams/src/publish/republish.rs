@@ -4,7 +4,7 @@ use natsfleet_core::subjects::mapping::Transform;
 use natsfleet_core::subjects::subject::is_valid_literal;
 
 use crate::api::{compile_transform, RepublishConfig, StreamContext};
-use crate::encoding::headers::{push_number, push_with};
+use crate::encoding::headers::{disable_full_rollup, push_number, push_with};
 use crate::query::push_origin;
 use crate::store::{BlockStorage, Store};
 
@@ -45,7 +45,7 @@ impl Republisher {
         let mut builder = ctx.out.begin_message(ctx.address());
         builder.subject(|out| out.extend_from_slice(&self.subject));
         builder.headers(|out| {
-            push_with(out, message.headers, |out| {
+            push_with(out, &disable_full_rollup(message.headers), |out| {
                 push_origin(out, &ctx.config.name, &message);
                 push_number(out, "Nats-Last-Sequence", previous);
                 if self.headers_only {

@@ -1,6 +1,6 @@
 //! Reads the reply subject and the headers of a delivery from the origin.
 
-use crate::encoding::headers::{find_header, find_number, push_line, push_number};
+use crate::encoding::headers::{disable_full_rollup, find_header, find_number, push_line, push_number};
 
 /// How many external sources a message has passed since it was first sourced. Absent for 0.
 const HOPS: &str = "Natsfleet-Source-Hops";
@@ -57,6 +57,9 @@ pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&st
             || (source.is_some() && line.strip_prefix(HOPS.as_bytes()).is_some_and(|rest| rest.starts_with(b":")))
     };
     out.clear();
+    // A mirror has no messages but its origin's, so it follows every rollup.
+    let disabled = source.map(|_| disable_full_rollup(headers));
+    let headers = disabled.as_deref().unwrap_or(headers);
     let lines = headers.strip_suffix(b"\r\n").unwrap_or(VERSION).split_inclusive(|&byte| byte == b'\n');
     if source.is_none() && !lines.clone().any(is_stale) {
         return out.extend_from_slice(headers);
