@@ -13,6 +13,7 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.shared.wire.jetstream_values import STAGED_KEY
 from tests.kit.jetstream import JETSTREAM, JetStreamClient, header_block, jetstream_client
+from tests.kit.leafnode_peer import leaf_peer
 from tests.kit.mqtt import unique
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, start_server
@@ -49,7 +50,7 @@ REQUESTS = {
 
 @pytest.fixture(scope="module")
 def server():
-    instance = start_server(ServerKind.NATSFLEET, config=JETSTREAM)
+    instance = start_server(ServerKind.NATSFLEET, config=JETSTREAM + '\nleafnodes { listen: "127.0.0.1:-1" }')
     yield instance
     instance.stop()
 
@@ -196,3 +197,22 @@ async def test_carriage_return_in_a_protocol_line_closes_the_connection(server, 
         await client.send(frame)
         await client.expect_closed()
         await observer.client.ping_pong()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "subject", "reply"),
+    [
+        (b"linked.a\rb", "linked.a%0Db", ""),
+        (b"linked.a in\rbox", "linked.a", "in%0Dbox"),
+        (b"linked.a $JS.ACK.S.C.1.1.1.1.0@stored\rb", "stored%0Db", "$JS.ACK.S.C.1.1.1.1.0"),
+    ],
+    ids=["subject", "reply", "stored_subject"],
+)
+async def test_carriage_return_from_a_link_is_escaped(server, login, arguments, subject, reply):
+    subscriber = await login(server)
+    await subscriber.subscribe("linked.*")
+    async with leaf_peer(server) as peer:
+        await peer.join()
+        await peer.send(b"LMSG " + arguments + b" 2\r\nhi\r\n")
+        message = await subscriber.expect_message()
+    assert (message.subject, message.reply, message.payload) == (subject, reply, b"hi")

@@ -94,6 +94,9 @@ impl Engine {
                 let detail = "Gateway Error: received a message on an outbound connection";
                 self.close_now(slot, CloseReason::ProtocolViolation, None, detail);
             }
+            // A stream may have stored such a subject, and its consumers and mirrors could not get past a dropped message.
+            Frame::Message(message) if message.has_carriage_return => message
+                .with_escaped_subjects(|escaped| self.handle_server_frame(slot, Frame::Message(escaped), buffer, now_ns)),
             Frame::Message(message) if !leaf && has_unverified_stamp(conn, &message) => {
                 self.with_restamped(slot, &message, |engine, message| {
                     engine.publish_from_server(slot, message, buffer, now_ns)

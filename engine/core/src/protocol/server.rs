@@ -6,6 +6,7 @@ pub use super::client::Parsed;
 use super::client::{
     is_blank, parse_canonical, parse_control_line, parse_number, split_args, ControlLine, Limits, ParseError, VerbRow,
 };
+use super::line_text::LineText;
 
 /// The protocol variant of a connection, which determines the arguments that precede the subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +95,8 @@ pub struct RoutedMessage<'a> {
     pub body: &'a [u8],
     /// `[reply ]sizes\r\nbody\r\n`, if the input contains it in exactly that form.
     pub tail: Option<&'a [u8]>,
+    /// The arguments contain a CR, which client libraries take for a separator or for the end of the line.
+    pub has_carriage_return: bool,
 }
 
 impl RoutedMessage<'_> {
@@ -103,6 +106,14 @@ impl RoutedMessage<'_> {
         let header_bytes = Some(headers.len()).filter(|&bytes| bytes > 0);
         let sizes = header_bytes.map_or_else(|| body.len().to_string(), |bytes| format!("{bytes} {}", body.len()));
         action(&RoutedMessage { header_bytes, sizes: sizes.as_bytes(), body: &body, tail: None, ..*self })
+    }
+
+    /// Calls `action` with a copy of the message whose subject and reply subject are escaped.
+    #[cold]
+    pub(crate) fn with_escaped_subjects<T>(&self, action: impl FnOnce(RoutedMessage<'_>) -> T) -> T {
+        let (subject, reply) = (LineText::escaped(self.subject), LineText::escaped(self.reply));
+        let (subject, reply) = (subject.as_bytes(), reply.as_bytes());
+        action(RoutedMessage { subject, reply, tail: None, has_carriage_return: false, ..*self })
     }
 }
 
@@ -296,6 +307,7 @@ fn parse_canonical_message<'a>(input: &'a [u8], limits: &Limits, dialect: Dialec
         sizes,
         body,
         tail: Some(tail),
+        has_carriage_return: false,
     };
     Some(Parsed::Frame(Frame::Message(message), canonical.end))
 }
@@ -363,10 +375,10 @@ fn parse_message<'a>(
         (false, false) => None,
     };
     let tail = tail_at.filter(|_| canonical).and_then(|at| input.get(at..frame_end));
-    Parsed::Frame(
-        Frame::Message(RoutedMessage { origin, account, subject, reply, queues, header_bytes, sizes, body, tail }),
-        frame_end,
-    )
+    let has_carriage_return = memchr::memchr(b'\r', line).is_some();
+    let message =
+        RoutedMessage { origin, account, subject, reply, queues, header_bytes, sizes, body, tail, has_carriage_return };
+    Parsed::Frame(Frame::Message(message), frame_end)
 }
 
 #[cfg(test)]
