@@ -96,22 +96,25 @@ async def test_open_pull_survives_a_reconnect_to_the_node_that_relays_its_messag
         assert (await returned.client.expect_message()).payload == b"job"
 
 
-async def test_imported_pull_outlasts_a_delivery_that_its_client_has_missed(fleet):
+@pytest.mark.parametrize("node", ["e2", "w1"], ids=["route", "gateway"])
+async def test_imported_pull_takes_no_message_while_its_client_is_away(fleet, node):
     await start_supercluster(fleet, "e1", "e2", "w1", placement={"tags": ["e1"]})
-    async with jetstream_client(fleet["e1"], "app") as js, jetstream_client(fleet["e2"], "guest") as worker:
-        await js.create_consumer("S", "C", ack_wait=200_000_000)
+    async with jetstream_client(fleet["e1"], "app") as js, jetstream_client(fleet[node], "guest") as worker:
+        await js.create_consumer("S", "C", ack_wait=MINUTE_NS, max_deliver=1)
         await open_pull(worker, "guest", "work", batch=1000)
         await wait_for_pulls(js, 1, "e1")
         await worker.client.send(b"UNSUB work\r\n")
         await worker.client.ping_pong()
-        await js.publish("S.a", b"job")
+        await js.publish("S.a", b"first")
 
-        async def is_redelivered():
-            return (await js.api("CONSUMER.INFO.S.C"))["num_redelivered"]
+        async with jetstream_client(fleet["e1"], "app") as other:
+            await open_pull(other, "app", "other")
+            taken = await other.client.expect_message()
+            assert taken.payload == b"first" and taken.reply.startswith("$JS.ACK.S.C.1.")
 
-        await eventually(is_redelivered)
+        await js.publish("S.a", b"second")
         await worker.client.send(b"SUB work work\r\n")
-        assert (await worker.client.expect_message()).payload == b"job"
+        assert (await worker.client.expect_message()).payload == b"second"
 
 
 async def test_large_pull_waits_for_a_reader_behind_a_gateway(fleet):

@@ -6,6 +6,7 @@ use crate::protocol::server::RoutedMessage;
 use crate::protocol::{ConnKind, Message};
 use crate::routing::ack_subject;
 use crate::routing::holds::{ConsumerAddress, HoldNotice, SubscriptionChange};
+use crate::subjects::reserved::is_delivery;
 
 impl Engine {
     /// Holds the destination of a delivery that came from `slot` and has just been queued on blocked links.
@@ -23,6 +24,19 @@ impl Engine {
             self.holds.hold(blocked, to.clone(), (destination, seq), &mut self.rng, now_ns);
         }
         self.send_hold_notices(now_ns);
+    }
+
+    /// Returns a response to an imported request that has reached nobody, if it is a consumer's delivery. The consumer's
+    /// own router sees only this router's interest in all such responses, and cannot tell that the client is away.
+    #[cold]
+    pub(super) fn return_delivery(&mut self, response: &Message<'_>) {
+        if !is_delivery(response.reply) {
+            return;
+        }
+        if let Some(HoldTarget { subject, seq }) = HoldTarget::from_ack_subject(ack_subject(response.reply)) {
+            let to = ConsumerAddress { account: response.account, subject, is_local: false };
+            self.holds.return_delivery(to, DestinationHash::of(response.subject), seq);
+        }
     }
 
     /// Reviews the holds after a local or remote subscription to `filter` is added or removed.

@@ -95,8 +95,9 @@ impl Engine {
                 self.close_now(slot, CloseReason::ProtocolViolation, None, detail);
             }
             // A stream may have stored such a subject, and its consumers and mirrors could not get past a dropped message.
-            Frame::Message(message) if message.has_carriage_return => message
-                .with_escaped_subjects(|escaped| self.handle_server_frame(slot, Frame::Message(escaped), buffer, now_ns)),
+            Frame::Message(message) if message.has_carriage_return => message.with_escaped_subjects(|escaped| {
+                self.handle_server_frame(slot, Frame::Message(escaped), buffer, now_ns)
+            }),
             Frame::Message(message) if !leaf && has_unverified_stamp(conn, &message) => {
                 self.with_restamped(slot, &message, |engine, message| {
                     engine.publish_from_server(slot, message, buffer, now_ns)
@@ -323,7 +324,11 @@ impl Engine {
         };
         let (mut delivered, _) = self.deliver(&message, matched);
         if message.subject.first() == Some(&b'_') && self.services.responses.is_reply(account, message.subject) {
-            delivered += self.forward_service_response(&message);
+            let requesters = self.forward_service_response(&message);
+            if requesters == 0 {
+                self.return_delivery(&message);
+            }
+            delivered += requesters;
         }
         delivered
     }

@@ -44,6 +44,11 @@ impl DestinationHash {
     pub fn of(subject: &[u8]) -> Self {
         Self(siphash((0, 0), subject))
     }
+
+    /// Returns the ID of the one hold that all returned deliveries to this destination share.
+    pub fn hold_id(self) -> u64 {
+        self.0
+    }
 }
 
 /// A message about one hold. The router chooses the `id` at random.
@@ -53,6 +58,14 @@ pub enum HoldMessage {
     Hold {
         /// Identifies the hold.
         id: u64,
+        /// The subject under which the delivery reached the router.
+        destination: DestinationHash,
+        /// The delivery's stream sequence.
+        seq: u64,
+    },
+    /// The delivery reached nobody, because the client of an imported pull request is away. The consumer takes it back,
+    /// and holds the destination for a moment.
+    Return {
         /// The subject under which the delivery reached the router.
         destination: DestinationHash,
         /// The delivery's stream sequence.
@@ -78,6 +91,7 @@ impl HoldMessage {
         let mut number = || u64::from_str_radix(std::str::from_utf8(tokens.next()?).ok()?, 16).ok();
         match verb {
             b"HOLD" => Some(Self::Hold { id: number()?, destination: DestinationHash(number()?), seq: number()? }),
+            b"RETURN" => Some(Self::Return { destination: DestinationHash(number()?), seq: number()? }),
             b"RENEW" => Some(Self::Renew { id: number()? }),
             b"RELEASE" => Some(Self::Release { id: number()? }),
             _ => None,
@@ -88,6 +102,7 @@ impl HoldMessage {
     pub fn encode(self) -> Vec<u8> {
         match self {
             Self::Hold { id, destination, seq } => format!("HOLD {id:x} {:x} {seq:x}", destination.0),
+            Self::Return { destination, seq } => format!("RETURN {:x} {seq:x}", destination.0),
             Self::Renew { id } => format!("RENEW {id:x}"),
             Self::Release { id } => format!("RELEASE {id:x}"),
         }
@@ -102,7 +117,8 @@ mod tests {
     #[test]
     fn messages_round_trip() {
         let hold = HoldMessage::Hold { id: u64::MAX, destination: DestinationHash::of(b"inbox"), seq: 26 };
-        for message in [hold, HoldMessage::Renew { id: 0 }, HoldMessage::Release { id: 171 }] {
+        let returned = HoldMessage::Return { destination: DestinationHash::of(b"inbox"), seq: 26 };
+        for message in [hold, returned, HoldMessage::Renew { id: 0 }, HoldMessage::Release { id: 171 }] {
             assert_eq!(HoldMessage::parse(&message.encode()), Some(message));
         }
     }

@@ -10,6 +10,8 @@ use super::{Consumer, RecentDeliveries};
 
 /// Further holds on one consumer are ignored.
 const HOLDS_MAX: usize = 4096;
+/// After a returned delivery, its pull request gets nothing for this long. It stays, because its client may be reconnecting.
+const RETURN_HOLD_NS: i64 = 1_000_000_000;
 
 #[derive(Debug, Clone, Copy)]
 struct Hold {
@@ -79,12 +81,20 @@ impl Holds {
 }
 
 impl Consumer {
-    pub(super) fn handle_hold(&mut self, message: HoldMessage, recent: &RecentDeliveries, now_ns: i64) {
+    pub(super) fn handle_hold(&mut self, message: HoldMessage, recent: &mut RecentDeliveries, now_ns: i64) {
         let until_ns = now_ns.saturating_add(HOLD_LEASE_NS as i64);
         match message {
             HoldMessage::Hold { id, destination, seq } => {
                 let destination = self.original_inbox(destination, seq, recent).unwrap_or(destination);
                 self.leader.holds.insert(id, Hold { destination, until_ns });
+            }
+            HoldMessage::Return { destination, seq } => {
+                let destination = self.original_inbox(destination, seq, recent).unwrap_or(destination);
+                let until_ns = now_ns.saturating_add(RETURN_HOLD_NS);
+                self.leader.holds.insert(destination.hold_id(), Hold { destination, until_ns });
+                if let Some(delivered) = recent.take_returned(self.number, seq) {
+                    self.handle_undelivered(delivered, now_ns);
+                }
             }
             HoldMessage::Renew { id } => return self.leader.holds.renew(id, until_ns),
             HoldMessage::Release { id } => self.leader.holds.remove(id),
