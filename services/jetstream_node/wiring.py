@@ -239,6 +239,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         swaps=swaps,
         log=log,
         domain=domain,
+        is_in_other_cluster=nodes.is_in_other_cluster,
     )
     meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
     context = ClusterContext(

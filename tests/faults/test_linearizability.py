@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from tests.faults.lengths import cycles
-from tests.kit.direct_gets import STALE, try_direct_get, try_exchange
+from tests.kit.direct_gets import try_direct_get, try_exchange
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import header_block
 from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
@@ -49,12 +49,12 @@ class Register:
             await consistently(read_and_set, for_s=float("inf"))
 
     async def read_directly(self, cluster, node):
-        """Read from the node's own replica. Answers that are not marked as stale must be linearizable."""
+        """Read from the node's own replica. Every answer that is no refusal must be linearizable."""
         async with cluster.client(node) as js:
             while True:
                 before = self.newest
                 answer = await try_direct_get(js, "KV.KV.new", within_s=1)
-                if answer and STALE not in answer.header and not answer.header.startswith(b"NATS/1.0 503"):
+                if answer and not answer.header.startswith(b"NATS/1.0 503"):
                     revision = int(re.search(rb"Nats-Sequence: (\d+)", answer.header)[1])
                     self.observe(revision, answer.payload, at_least=before)
                     self.readers.add(node)

@@ -155,4 +155,5 @@ async def test_local_read_asks_no_other_replica(
         await cluster.kill("n2", "n3")
         for name, is_local in zip(choices, [True, by_default, False], strict=True):
             answer = await eventually(lambda name=name: try_direct_get(js, f"{name}.{name}.a", within_s=5), within_s=30)
-            assert answer.payload == b"x" and (b"Natsfleet-Stale" not in answer.header) == is_local
+            assert b"Natsfleet-Stale" not in answer.header
+            assert answer.payload == b"x" if is_local else b"503 No Leader" in answer.header

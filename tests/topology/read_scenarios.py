@@ -11,34 +11,33 @@ from tests.kit.eventually import eventually
 from tests.topology.sites import WAIT_S
 
 
-async def last_message(session, *, stale):
-    """Repeat a direct get until the answer's `Natsfleet-Stale` header equals `stale`."""
+async def last_message(session, stream):
+    """Repeat a direct get until it is answered."""
 
-    async def matching_answer():
+    async def answer():
         with suppress(nats.errors.NoRespondersError, asyncio.TimeoutError):
             # A request is lost if its replica withdraws while it is in flight.
-            message = await asyncio.wait_for(session.js.get_last_msg(session.name, session.subject, direct=True), 2)
-            return message if message.headers.get("Natsfleet-Stale") == stale else None
+            return await asyncio.wait_for(session.js.get_last_msg(stream, session.subject, direct=True), 2)
 
-    return await eventually(matching_answer, within_s=WAIT_S)
+    return await eventually(answer, within_s=WAIT_S)
 
 
 async def direct_get_after_write(session):
     await session.stream(allow_direct=True)
     for number in range(10):
         [seq] = await session.fill([b"%d" % number])
-        assert (await last_message(session, stale=None)).seq == seq
+        assert (await last_message(session, session.name)).seq == seq
 
 
 async def direct_get_from_mirror(session):
+    """A mirror answers under its own name."""
+    copy = f"COPY{session.name}"
     await session.stream(allow_direct=True)
     await session.fill([b"1"])
-    await session.stream(name=f"COPY{session.name}", subjects=[], mirror={"name": session.name})
-    await session.stored(f"COPY{session.name}", 1)
-    await session.api(
-        f"STREAM.UPDATE.{session.name}", name=session.name, subjects=[session.subject], num_replicas=session.replicas
-    )
-    assert (await last_message(session, stale="mirror")).data == b"1"
+    await session.stream(name=copy, subjects=[], mirror={"name": session.name}, allow_direct=True)
+    await session.stored(copy, 1)
+    message = await last_message(session, copy)
+    assert (message.data, message.headers["Nats-Stream"]) == (b"1", copy)
 
 
 async def api_reads_after_write(session):

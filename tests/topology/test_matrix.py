@@ -40,7 +40,7 @@ def applies(place, kind, site, scenario):
     if scenario in OWN_SCENARIOS:
         return kind is ServerKind.NATSFLEET
     if scenario in (direct_get_after_write, direct_get_from_mirror):
-        return kind is ServerKind.NATSFLEET  # nats-server does not mark stale answers
+        return kind is ServerKind.NATSFLEET  # a follower of nats-server may answer with an old value
     return kind is ServerKind.NATSFLEET or (site, scenario) not in (("import", backup), ("default_domain", pull))
 
 

@@ -228,6 +228,10 @@ class Membership:
         announcement = self._roster.peers().get(node_id)
         return announcement.cluster if announcement is not None else ""
 
+    def is_in_other_cluster(self, node_id: int) -> bool:
+        """Return whether a node is known to belong to another cluster than this one."""
+        return self.cluster_of(node_id) not in ("", self.local.cluster)
+
     def name_of(self, node_id: int) -> str:
         """Return a node's server name."""
         node = self._machine.nodes.get(node_id)

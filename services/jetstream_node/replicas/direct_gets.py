@@ -5,17 +5,19 @@ See `docs/design/raft.md#reads`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.schema.config import StreamConfig
+from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.guarantees import allows_stale_reads
-from services.jetstream_node.streams.registry import Account, Registry
+from services.jetstream_node.streams.guarantees import forbids_stale_reads
+from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.shared.engine import queries
@@ -46,9 +48,21 @@ class _Reader(Struct, eq=False, gc=False):
 
 
 class DirectGetSubscriptions:
-    """Keeps the direct get subscriptions in line with the replicas and their configuration."""
+    """Keeps the direct get subscriptions in line with the replicas and their configuration.
 
-    def __init__(self, store: WorkerClient, registry: Registry, *, domain: str, log: Logger) -> None:
+    `is_in_other_cluster` takes a node ID.
+    """
+
+    def __init__(
+        self,
+        store: WorkerClient,
+        registry: Registry,
+        *,
+        domain: str,
+        is_in_other_cluster: Callable[[int], bool],
+        log: Logger,
+    ) -> None:
+        self._is_in_other_cluster = is_in_other_cluster
         self._log = log
         self._store = store
         self._registry = registry
@@ -115,11 +129,13 @@ class DirectGetSubscriptions:
         account, _ = self._registry.by_group.get(group, (None, None))
         self._store.operate_nowait(ForwardGets(group, account.number if account and is_forwarding else None))
 
-    def recheck_mirrors(self) -> None:
-        """Update the mirrors after a stream has started or stopped forbidding stale reads."""
-        for group, reader in self._readers.items():
-            if reader.has_caught_up:
-                self._resubscribe(group, reader)
+    def recheck_mirrors(self, changed: StreamAssignment) -> None:
+        """Update the mirrors whose origin has the name of a stream that was created, updated, moved or deleted."""
+        if (account := self._registry.find_account(changed.account)) is None:
+            return
+        for mirror in account.mirrors_named_for(changed.config.name):
+            if (reader := self._readers.get(mirror.group)) is not None and reader.has_caught_up:
+                self._resubscribe(mirror.group, reader)
 
     def _resubscribe(self, group: int, reader: _Reader) -> None:
         wanted: set[Subscription] = set()
@@ -129,7 +145,7 @@ class DirectGetSubscriptions:
                 Subscription(
                     account.number, f"{prefix}DIRECT.GET.{name}{suffix}", group << KIND_BITS | DIRECT_GET, QUEUE
                 )
-                for name in _served_names(account, stream.config, has_caught_up=reader.has_caught_up)
+                for name in self._served_names(account, stream, reader)
                 for prefix in api_prefixes(self._domain)
                 for suffix in ("", ".>")
             }
@@ -137,6 +153,27 @@ class DirectGetSubscriptions:
             self._store.unsubscribe(list(reader.subscriptions - wanted))
             self._store.subscribe(list(wanted - reader.subscriptions))
             reader.subscriptions = frozenset(wanted)
+
+    def _served_names(self, account: Account, stream: Stream, reader: _Reader) -> list[str]:
+        """Return the stream names under which a replica answers."""
+        config = stream.config
+        if is_staged(config):
+            return []
+        names = [config.name] if config.allow_direct else []
+        if config.mirror is None or not config.mirror_direct or forbids_stale_reads(config):
+            return names
+        if reader.has_caught_up and self._may_answer_for(config.mirror, account, stream):
+            names.append(config.mirror.name)
+        return names
+
+    def _may_answer_for(self, source: StreamSource, account: Account, mirror: Stream) -> bool:
+        """A mirror lags, so it must not share a queue group with a stream that is as close to the clients as it is."""
+        named = account.streams.get(source.name)
+        if source.is_external:
+            return named is None or named is mirror
+        if named is None or forbids_stale_reads(named.config):
+            return False
+        return all(map(self._is_in_other_cluster, named.assignment.hosts))
 
     def _awaits_catch_up(self, group: int, reader: _Reader) -> bool:
         """Return whether this node leads a mirror that is yet to answer for its origin. Followers know no lag."""
@@ -159,15 +196,3 @@ class DirectGetSubscriptions:
         if self._readers.get(group) is reader:
             with Boundary(self._log, "the direct gets of a stream"):
                 self._resubscribe(group, reader)
-
-
-def _served_names(account: Account, config: StreamConfig, *, has_caught_up: bool) -> list[str]:
-    """Return the stream names under which a replica answers."""
-    if is_staged(config):
-        return []
-    names = [config.name] if config.allow_direct else []
-    if config.mirror is not None and config.mirror_direct and has_caught_up and allows_stale_reads(config):
-        origin = account.streams.get(config.mirror.name)
-        if origin is None or allows_stale_reads(origin.config):
-            names.append(config.mirror.name)
-    return names

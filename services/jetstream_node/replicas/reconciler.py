@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from itertools import groupby
@@ -24,7 +24,6 @@ from services.jetstream_node.replicas.stream_subjects import StreamSubjects
 from services.jetstream_node.replicas.swaps import Swaps
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.guarantees import allows_stale_reads
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.jetstream_node.streams.staging import encode_engine_config, is_engine_config
 from services.shared.engine import commands, queries
@@ -80,6 +79,7 @@ class Reconciler:
         swaps: Swaps,
         log: Logger,
         domain: str = "",
+        is_in_other_cluster: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self._machine = machine
         self._registry = registry
@@ -89,7 +89,9 @@ class Reconciler:
         self._claims = claims
         self._swaps = swaps
         self._log = log
-        self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain, log=log)
+        self._direct_gets = DirectGetSubscriptions(
+            store, registry, domain=domain, is_in_other_cluster=is_in_other_cluster, log=log
+        )
         self._stream_subjects = StreamSubjects(store, registry)
         self._is_stopping = False
         self._is_suspended = False
@@ -147,8 +149,7 @@ class Reconciler:
             self._replicas[assignment.group].on_disk = True
             if assignment.hosts != change.before.hosts:
                 self._store.operate_nowait(Assign(assignment.group, assignment.hosts))
-        if len({side is None or allows_stale_reads(side.config) for side in (change.before, change.after)}) > 1:
-            self._direct_gets.recheck_mirrors()
+        self._direct_gets.recheck_mirrors(assignment)
         self._claims.update(assignment.group)
         if change.after is None and len(assignment.hosts) > 1:
             self._claims.on_deleted(assignment.group)

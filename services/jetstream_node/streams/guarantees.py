@@ -11,19 +11,19 @@ from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.wire.jetstream_values import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY
 
 
-def allows_stale_reads(config: StreamConfig) -> bool:
-    """Return whether a leaderless replica or a mirror may answer for the stream."""
-    return config.metadata.get(STALE_READS_KEY) != "deny"
+def forbids_stale_reads(config: StreamConfig) -> bool:
+    """Return whether the stream says `deny`. Unlike the default, that also rules out local reads and distant mirrors."""
+    return config.metadata.get(STALE_READS_KEY) == "deny"
 
 
 def check_guarantees(config: StreamConfig) -> None:
     """Raise ApiError if a key has an unknown value or contradicts another."""
     metadata = config.metadata
-    if metadata.get(STALE_READS_KEY, "allow") not in ("allow", "deny"):
+    if metadata.get(STALE_READS_KEY, "deny") not in ("allow", "deny"):
         raise invalid_stream(f'metadata "{STALE_READS_KEY}" must be "allow" or "deny"')
     if metadata.get(READS_KEY, "local") not in ("local", "linearizable"):
         raise invalid_stream(f'metadata "{READS_KEY}" must be "local" or "linearizable"')
-    if metadata.get(READS_KEY) == "local" and not allows_stale_reads(config):
+    if metadata.get(READS_KEY) == "local" and forbids_stale_reads(config):
         raise invalid_stream(f'metadata "{READS_KEY}" cannot be "local" while "{STALE_READS_KEY}" is "deny"')
     if parse_interval_ns(metadata.get(SYNC_INTERVAL_KEY, "0")) < 0:
         raise invalid_stream(f'metadata "{SYNC_INTERVAL_KEY}" must be a duration such as "100ms", or "0" for none')

@@ -226,7 +226,7 @@ class Account:
         self.totals.record(config, 1, checksum=_checksum(stream.assignment))
         if (final := stream.assignment.final_config) is not None:
             self.replacements[final.name] = stream
-        elif config.mirror is not None and not config.mirror.is_external:
+        elif config.mirror is not None:
             self._mirrors.setdefault(config.mirror.name, set()).add(config.name)
 
     def _unindex(self, stream: Stream) -> None:
@@ -236,7 +236,7 @@ class Account:
         self.totals.record(config, -1, checksum=_checksum(stream.assignment))
         if (final := stream.assignment.final_config) is not None:
             del self.replacements[final.name]
-        elif config.mirror is not None and not config.mirror.is_external:
+        elif config.mirror is not None:
             self._mirrors[config.mirror.name].remove(config.name)
             if not self._mirrors[config.mirror.name]:
                 del self._mirrors[config.mirror.name]
@@ -268,7 +268,13 @@ class Account:
 
     def mirrors_of(self, origin: str) -> list[Stream]:
         """Return the account's mirrors of one of its streams, oldest first."""
-        return sorted((self.streams[name] for name in self._mirrors.get(origin, ())), key=lambda stream: stream.group)
+        mirrors = self.mirrors_named_for(origin)
+        own = [each for each in mirrors if each.config.mirror is not None and not each.config.mirror.is_external]
+        return sorted(own, key=lambda stream: stream.group)
+
+    def mirrors_named_for(self, origin: str) -> list[Stream]:
+        """Return the account's mirrors of any stream with this name, also in another account or domain."""
+        return [self.streams[name] for name in self._mirrors.get(origin, ())]
 
     def overlap_candidates(self, config: StreamConfig) -> list[StreamConfig]:
         """Return the configurations of the other streams whose subjects may overlap with those in `config`."""

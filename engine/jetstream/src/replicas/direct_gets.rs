@@ -22,7 +22,7 @@ use crate::replicas::table::Replicas;
 use crate::scheduler::{Event, Wait};
 use crate::storage::wal::Raft;
 
-/// A replica answers from its own copy after this long without a leader. An election normally ends sooner.
+/// A replica stops waiting after this long without a leader. An election normally ends sooner.
 const LEADERLESS_NS: u64 = 1_500_000_000;
 /// The longest wait of a request, below the usual client timeout of five seconds.
 const WAIT_NS: u64 = 3_000_000_000;
@@ -269,7 +269,8 @@ fn unconfirmed_outcome(raft: &Raft, replicas: &Replicas, group: u32, batch: &Bat
     let Some(since_ns) = raft.leaderless_since_ns(group).filter(|_| raft.is_readable(group)) else {
         return is_overdue.then_some(Outcome::Refuse(UNAVAILABLE));
     };
-    let outcome = match replicas.get(group).is_some_and(|replica| replica.stream().allows_stale_reads()) {
+    let stream = replicas.get(group).map(|replica| replica.stream());
+    let outcome = match stream.is_some_and(|stream| stream.allows_stale_reads(replicas.reads_locally)) {
         true => Outcome::Answer(Freshness::NoLeader),
         false => Outcome::Refuse(NO_LEADER),
     };

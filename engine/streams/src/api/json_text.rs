@@ -49,7 +49,8 @@ impl From<JsonText> for Value {
 pub struct StreamMetadata {
     text: JsonText,
     pub(super) is_staged: bool,
-    pub(crate) denies_stale_reads: bool,
+    /// The stream's own choice of whether a replica without a leader answers gets.
+    pub(crate) allows_stale_reads: Option<bool>,
     /// The stream's own choice of whether a replica answers gets without asking the others.
     pub(crate) reads_locally: Option<bool>,
     pub(crate) sync_interval_ns: Option<i64>,
@@ -59,7 +60,7 @@ impl From<Value> for StreamMetadata {
     fn from(value: Value) -> Self {
         Self {
             is_staged: value.get("natsfleet.migrating").is_some(),
-            denies_stale_reads: value["natsfleet.stale_reads"] == "deny",
+            allows_stale_reads: value.get("natsfleet.stale_reads").map(|reads| reads == "allow"),
             reads_locally: value.get("natsfleet.reads").map(|reads| reads == "local"),
             sync_interval_ns: value["natsfleet.sync_interval"].as_str().and_then(parse_duration),
             text: value.into(),

@@ -66,11 +66,6 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
-    /// Returns whether a replica without a leader may answer direct gets.
-    pub fn allows_stale_reads(&self) -> bool {
-        !self.config().metadata.denies_stale_reads
-    }
-
     /// Returns the `state` of stream info without options.
     pub fn state(&mut self) -> StreamState {
         let mut state = stream_state(self.contents.store_mut());

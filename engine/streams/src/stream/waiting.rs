@@ -85,8 +85,14 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns whether gets are answered without asking other replicas. `by_default` is the node's setting, which does
     /// not apply to the server's own streams.
     pub fn reads_locally(&self, by_default: bool) -> bool {
-        let chosen = self.config().metadata.reads_locally;
-        chosen.unwrap_or_else(|| by_default && self.allows_stale_reads() && !self.is_mqtt_stream())
+        let metadata = &self.config().metadata;
+        let denies_stale_reads = metadata.allows_stale_reads == Some(false);
+        metadata.reads_locally.unwrap_or_else(|| by_default && !denies_stale_reads && !self.is_mqtt_stream())
+    }
+
+    /// Returns whether a replica without a leader may answer direct gets. Local reads imply that.
+    pub fn allows_stale_reads(&self, reads_locally_by_default: bool) -> bool {
+        self.config().metadata.allows_stale_reads.unwrap_or_else(|| self.reads_locally(reads_locally_by_default))
     }
 
     /// Returns whether nobody waits for the commit of these proposed records. A consumer that is ordered by key does.

@@ -80,8 +80,8 @@ fn leader_changes_give_no_stale_answer() {
 }
 
 #[test]
-fn isolated_leader_marks_its_answers() {
-    let mut cluster = Cluster::readable(CONFIG);
+fn isolated_leader_marks_its_answers_if_the_stream_allows_them() {
+    let mut cluster = Cluster::readable(r#"{"name":"S","metadata":{"natsfleet.stale_reads":"allow"}}"#);
     let isolated = cluster.leader(GROUP);
     cluster.member(isolated).is_partitioned = true;
     for (subject, body, payload) in
@@ -97,10 +97,15 @@ fn isolated_leader_marks_its_answers() {
 }
 
 #[test]
-fn stream_can_forbid_stale_answers() {
-    let mut cluster = Cluster::readable(r#"{"name":"S","metadata":{"natsfleet.stale_reads":"deny"}}"#);
-    cluster.member(1).is_partitioned = true;
-    assert_eq!(cluster.get(1, LAST, "").headers, "NATS/1.0 503 No Leader\r\n\r\n");
+fn isolated_replica_refuses_every_kind_of_get() {
+    for config in [CONFIG, r#"{"name":"S","metadata":{"natsfleet.stale_reads":"deny"}}"#] {
+        let mut cluster = Cluster::readable(config);
+        cluster.member(1).is_partitioned = true;
+        let by_body = "$JS.API.DIRECT.GET.S";
+        for (subject, body) in [(LAST, ""), (by_body, r#"{"multi_last":[">"]}"#), (by_body, r#"{"seq":1,"batch":9}"#)] {
+            assert_eq!(cluster.get(1, subject, body).headers, "NATS/1.0 503 No Leader\r\n\r\n");
+        }
+    }
 }
 
 #[test]
