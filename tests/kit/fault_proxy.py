@@ -8,7 +8,11 @@ from enum import Enum
 
 import trio
 
+from tests.kit.eventually import pace
+
 CHUNK_BYTES = 1 << 16
+CRAWL_BYTES = 20
+CRAWL_INTERVAL_S = 0.1
 
 
 class BlockedDirection(Enum):
@@ -31,6 +35,7 @@ class FaultProxy:
         self._unblocked = trio.Event()
         self._unblocked.set()
         self._blackholed: set[trio.SocketStream] = set()
+        self._crawling: set[trio.SocketStream] = set()
         self._open: set[trio.SocketStream] = set()
         self._sent: dict[tuple[trio.SocketStream, trio.SocketStream], bytearray] = {}
 
@@ -44,6 +49,10 @@ class FaultProxy:
     def blackhole(self, is_chosen: Callable[[bytearray], bool]) -> None:
         """Silence some of the recorded connections forever. They are chosen by what their dialers have sent."""
         self._blackholed.update(stream for ends, sent in self._sent.items() if is_chosen(sent) for stream in ends)
+
+    def crawl(self, is_chosen: Callable[[bytearray], bool]) -> None:
+        """Slow exactly these recorded connections down to 200 bytes a second. They are chosen as for `blackhole`."""
+        self._crawling = {stream for ends, sent in self._sent.items() if is_chosen(sent) for stream in ends}
 
     def block(self, direction: BlockedDirection) -> None:
         """Hold back data and EOFs in the given direction."""
@@ -93,6 +102,10 @@ class FaultProxy:
                     return
                 self._sent.get((source, sink), bytearray()).extend(data)
                 self.carried_bytes += len(data)
+                while data and source in self._crawling:
+                    await sink.send_all(data[:CRAWL_BYTES])
+                    data = data[CRAWL_BYTES:]
+                    await pace(CRAWL_INTERVAL_S, why="the rate of a slow link")
                 await sink.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             # A reset closes both directions.

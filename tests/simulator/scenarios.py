@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -84,6 +84,7 @@ class SimulatedCluster(JetStreamCluster):
     """Its nodes have no supervisor and no monitoring port, so they take no signals and no HTTP requests."""
 
     def __init__(self, surroundings: Surroundings, count: int, settings: ClusterSettings) -> None:
+        self._network = surroundings.network
         super().__init__(machines := _Machines(surroundings, count), count, settings=settings)
         self.routes = {name: f"{node.host}:{ROUTE_PORT}" for name, node in machines.nodes.items()}
 
@@ -100,6 +101,10 @@ class SimulatedCluster(JetStreamCluster):
         for name in names:
             await self.wait_listening(name)
             assert await self.fleet.servers.pop(name).stop(), f"{name} has outlasted its grace period"
+
+    def isolate(self, name: str) -> AbstractContextManager[None]:
+        """Hold all bytes between a node and the other nodes. Its clients still reach it."""
+        return self._network.cut(*self._network.list_directions(self.fleet[name].interface))
 
     def pause(self, *names: str) -> None:
         for name in names:

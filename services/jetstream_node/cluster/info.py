@@ -57,11 +57,6 @@ def build_single_replica_info(context: ClusterContext, leader: int) -> ClusterIn
     return ClusterInfo(name=context.locate([leader]), leader=context.name_of(leader))
 
 
-def build_offline_info(context: ClusterContext, peers: Sequence[int]) -> ClusterInfo:
-    """Describe a stream whose peers are all offline."""
-    return ClusterInfo(name=context.locate(peers), replicas=_list_offline(context, peers))
-
-
 def _list_offline(context: ClusterContext, nodes: Collection[int]) -> list[PeerInfo]:
     names = sorted(map(context.name_of, nodes))
     return [PeerInfo(name=name, current=False, offline=True, active=0, peer=peer_id(name)) for name in names]

@@ -31,6 +31,8 @@ _REASONS: Final = {
     "no_leader": "it has no leader",
     "not_voter": "this replica is not a voter yet",
     "behind": "this replica is catching up",
+    "no_commits": "its entries are not being committed",
+    "no_entries": "this replica does not receive its leader's entries",
     "damaged": "this replica is damaged and is waiting to be repaired",
     "read_errors": "this replica cannot read its files",
     "stopped": "this replica has stopped at a committed entry that it cannot apply",
@@ -110,6 +112,8 @@ class HealthMonitor:
         meta = self._nodes.conflict
         if not meta and (unhealthy.get(META) == "no_leader" or not self._reaches_meta_leader()):
             meta = "JetStream has not established contact with a meta leader"
+        elif not meta and unhealthy.get(META) == "no_commits":
+            meta = "JetStream cannot commit changes to its meta group"
         elif not meta and (META in unhealthy or not was_running):
             meta = "JetStream is not current with the meta leader"
         streams = {

@@ -10,7 +10,6 @@ from services.jetstream_node.cluster.info import (
     ClusterContext,
     build_cluster_info,
     build_move_info,
-    build_offline_info,
     build_single_replica_info,
     format_group_name,
 )
@@ -139,12 +138,9 @@ class InfoBuilder:
         nearest = find_client_cluster(reply, {each.cluster for each in alternates}, local=self.context.cluster)
         return sorted(alternates, key=lambda each: each.cluster != nearest)
 
-    def offline_info(self, stream: Stream, *, now: str) -> StreamInfo:
-        """Return the `STREAM.LIST` entry of a stream whose leader did not respond."""
-        cluster = None if self.context is None else build_offline_info(self.context, stream.assignment.peers)
-        return StreamInfo(
-            config=stream.encoded_config, created=stream.created, state=EMPTY_STATE, cluster=cluster, ts=now
-        )
+    def is_offline(self, stream: Stream) -> bool:
+        """Return whether all hosts of a stream are offline."""
+        return self.context is not None and not any(map(self.context.is_online, stream.assignment.hosts))
 
 
 def _build_consumer_info(

@@ -49,6 +49,8 @@ SERIES_AT_ONCE: Final = 32
 GATHER_TIMEOUT_S: Final = 4.0
 GATHER_RETRY_DELAYS_S: Final = (0.02, 0.05, 0.13)
 """A transfer leaves a group without a leader for a few milliseconds."""
+ELECTION_RETRY_DELAYS_S: Final = (*GATHER_RETRY_DELAYS_S, 0.3, 0.5, 0.5, 0.5, 0.5, 0.5, 0.5)
+"""These outlast an election, and end before a client's timeout of five seconds."""
 REMOVAL_TIMEOUT_S: Final = 1.0
 ERASURE_TIMEOUT_S: Final = 30.0
 """How long the response to a secure delete waits for the files."""
@@ -160,10 +162,12 @@ class PeerRpc:
                 return decode_json(bytes(response.result), call.result_type())
         raise ApiError(ErrorCode.UNAVAILABLE)
 
-    async def call_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
+    async def call_leaders(
+        self, groups: Collection[int], call: Rpc[T], *, retry_delays_s: Sequence[float] = GATHER_RETRY_DELAYS_S
+    ) -> dict[int, T]:
         """Execute a call on the leader of each group. The result omits the groups without a response."""
         results = await self._call_current_leaders(groups, call)
-        for delay_s in GATHER_RETRY_DELAYS_S:
+        for delay_s in retry_delays_s:
             if not (between_leaders := [group for group in groups if group not in results and self._has_quorum(group)]):
                 break
             await trio.sleep(delay_s)

@@ -272,6 +272,12 @@ class ConfirmLeadership(Operation[None], frozen=True):
     group: int
 
 
+class CheckLease(Operation[None], frozen=True):
+    """Like `ConfirmLeadership`, but succeeds at once while this node holds the leader's lease."""
+
+    group: int
+
+
 class Rescue(Operation[None], frozen=True):
     """For `for_ns`, allows the group to recover as soon as `quorum` of its nodes respond."""
 
@@ -538,7 +544,7 @@ class Status(Operation[NodeStatus], frozen=True):
 
 
 ReplicaProblem: TypeAlias = Literal[
-    "no_leader", "not_voter", "behind", "damaged", "read_errors", "stopped", "unwritable"
+    "no_leader", "not_voter", "behind", "no_commits", "no_entries", "damaged", "read_errors", "stopped", "unwritable"
 ]
 """Why a replica is unhealthy."""
 
@@ -631,7 +637,7 @@ class StreamSizes(Operation[dict[int, int]], frozen=True):
 
 
 class StreamStates(Operation[dict[int, StreamState]], frozen=True):
-    """Gets the states of those `groups` that are open."""
+    """Gets the states of those `groups` that are open, and for which this node holds the leader's lease."""
 
     groups: Sequence[int]
 

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from services.shared.wire.jetstream_errors import ErrorCode
+from tests.kit.direct_gets import try_exchange
 from tests.kit.eventually import eventually, every
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
@@ -33,6 +34,13 @@ async def cluster_with_stream_on_n3(directory: Path) -> AsyncIterator[JetStreamC
 
 async def list_names(js: JetStreamClient) -> list[str] | None:
     return (await js.try_api("CONSUMER.NAMES.S", within_s=1.5)).get("consumers")
+
+
+async def list_recorded_names(js: JetStreamClient) -> list[str] | None:
+    """The record may lack a consumer, so the names come with an error."""
+    answer = await try_exchange(js, "$JS.API.CONSUMER.NAMES.S", within_s=1.5)
+    response = answer.json() if answer and answer.payload else {}
+    return response["consumers"] if response.get("error", {}).get("err_code") == ErrorCode.STREAM_OFFLINE else None
 
 
 async def has_one_consumer(js: JetStreamClient) -> bool:
@@ -95,12 +103,13 @@ async def test_consumers_of_an_offline_stream_are_listed_and_deleted(tmp_path: P
         else:
             await eventually(lambda: b"OLD" in read_logs(cluster.store("n1")), what="the names in the meta log")
             cluster.pause("n3")
-        assert await eventually(lambda: list_names(js), within_s=20, what="the names") == ["KEEP", "OLD"]
-        listed = await js.api("CONSUMER.LIST.S")
+        assert await eventually(lambda: list_recorded_names(js), within_s=20, what="the names") == ["KEEP", "OLD"]
+        listed = await js.api_unchecked("CONSUMER.LIST.S")
+        assert listed["error"]["err_code"] == ErrorCode.STREAM_OFFLINE
         assert (listed["total"], listed["missing"]) == (2, ["KEEP", "OLD"])
 
         assert (await js.api("CONSUMER.DELETE.S.OLD"))["success"]
-        assert await list_names(js) == ["KEEP"]
+        assert await list_recorded_names(js) == ["KEEP"]
         await js.expect_api_error("CONSUMER.INFO.S.OLD", ErrorCode.CONSUMER_NOT_FOUND)
         await js.expect_api_error("CONSUMER.INFO.S.KEEP", ErrorCode.CONSUMER_OFFLINE)
 

@@ -180,7 +180,7 @@ async def test_offline_stream_and_lost_quorum_return_errors() -> None:
         async with cluster.client(survivors[0]) as js:
             await eventually(js.is_available, within_s=CONVERGE_TIMEOUT_S, what="a new meta leader")
             assert await js.expect_api_error("STREAM.INFO.ONE", 10118) == "stream is offline"
-            assert (await js.api("STREAM.LIST"))["missing"] == ["ONE"]
+            await js.expect_api_error("STREAM.LIST", 10118)
             await js.create_stream("THREE", num_replicas=3)
             await cluster.kill(survivors[1])
             unavailable = "JetStream system temporarily unavailable"

@@ -134,6 +134,30 @@ async def test_silent_connections_are_closed_and_dialed_again(tmp_path):
         await cluster.wait_connected(times=2)
 
 
+async def test_health_fails_while_the_connections_crawl_but_liveness_and_readiness_do_not(tmp_path):
+    async def has_fault(name, reason):
+        return reason in (await get(cluster.fleet[name], "/healthz?stream=ORDERS&account=APP")).json().get("error", "")
+
+    async with proxied_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+        await cluster.wait_connected()
+        await cluster.wait_direct()
+        for proxy in cluster.proxies.values():
+            proxy.crawl(lambda sent: REQUEST in sent)
+        await js.send("ORDERS.new", PAYLOAD)
+        await eventually(lambda: has_fault("n1", "its entries are not being committed"), within_s=RECOVERY_S)
+        for name in ("n2", "n3"):
+            await eventually(lambda name=name: has_fault(name, "does not receive its leader's"), within_s=RECOVERY_S)
+        for server in cluster.servers.values():
+            assert (await get(server, "/healthz")).status == 503
+            assert (await get(server, "/healthz?js-enabled-only=true")).status == 200
+            assert (await get(server, "/healthz?js-server-only=true")).status == 200
+
+        for proxy in cluster.proxies.values():
+            proxy.crawl(lambda sent: False)
+        assert "seq" in (await js.client.expect_message()).json()
+        await cluster.wait_healthy()
+
+
 async def test_leader_with_a_hung_router_is_replaced(tmp_path):
     async with proxied_cluster(tmp_path) as cluster:
         await cluster.wait_connected()

@@ -202,6 +202,7 @@ impl ApiReads {
                 break Some(Event::Advanced(read.grant.group).or_until(waiting.deadline_ns));
             }
             let read = read.filter(|_| is_confirmed && !is_behind);
+            let read = read.filter(|read| !waiting.is_info || ctx.raft.holds_lease(read.grant.group, now_ns));
             match read.and_then(|read| self.responder.answer(ctx.replicas, &read, status.as_ref())) {
                 Some(bytes) => {
                     *output += bytes;

@@ -92,6 +92,10 @@ pub enum Operation {
     ConfirmLeadership {
         group: u32,
     },
+    /// Like `ConfirmLeadership`, but succeeds at once while this node holds the leader's lease.
+    CheckLease {
+        group: u32,
+    },
     /// For `for_ns`, allows the group to recover as soon as `quorum` of its nodes respond.
     Rescue {
         group: u32,
@@ -228,7 +232,7 @@ pub enum Operation {
     StreamSizes {
         groups: Vec<u32>,
     },
-    /// Gets the states of those `groups` that are open.
+    /// Gets the states of those `groups` that are open, and for which this node holds the leader's lease.
     StreamStates {
         groups: Vec<u32>,
     },

@@ -100,6 +100,8 @@ pub enum ReplicaProblem {
     NoLeader,
     NotVoter,
     Behind,
+    NoCommits,
+    NoEntries,
     Damaged,
     ReadErrors,
     Stopped,

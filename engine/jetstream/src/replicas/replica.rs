@@ -147,10 +147,13 @@ impl Replica {
         raft: &Raft,
         command: Command,
         request_id: u64,
+        holds_lease: bool,
         now_ns: i64,
         effects: &mut Effects,
     ) {
-        let may_be_early = self.pending_commands.is_empty()
+        // The first response tells a watcher how many keys there are, which a deposed leader does not know.
+        let may_be_early = holds_lease
+            && self.pending_commands.is_empty()
             && !self.is_in_memory()
             && raft.fault().is_none()
             && self.awaited_index(raft, &Dependency::Unconfirmed).is_none();

@@ -421,7 +421,8 @@ impl Replicas {
         if !replica.is_leader() {
             return self.events.respond(request_id, Err(unavailable()));
         }
-        replica.submit_command(raft, command, request_id, self.now.timer_ns, &mut self.effects);
+        let holds_lease = raft.holds_lease(group, self.clock.elapsed_ns());
+        replica.submit_command(raft, command, request_id, holds_lease, self.now.timer_ns, &mut self.effects);
         self.process_effects(group);
     }
 

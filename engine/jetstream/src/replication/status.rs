@@ -94,6 +94,8 @@ pub(crate) fn unhealthy(
         Unhealthy::NoLeader => (group, ReplicaProblem::NoLeader),
         Unhealthy::NotVoter => (group, ReplicaProblem::NotVoter),
         Unhealthy::Behind => (group, ReplicaProblem::Behind),
+        Unhealthy::NoCommits => (group, ReplicaProblem::NoCommits),
+        Unhealthy::NoEntries => (group, ReplicaProblem::NoEntries),
     });
     let damaged = replicas.damaged.iter().map(|group| (*group, ReplicaProblem::Damaged));
     let repairing = replicas.repairing().iter().filter_map(|&group| match replicas.get(group)?.stream() {

@@ -149,7 +149,8 @@ impl StreamWorker {
                 leader_transfer::proceed(self, group, Prepared { forwards_pulls, offline })
             }
             Operation::ForwardGets { group, account } => self.direct_gets.set_forwarding(group, account),
-            Operation::ConfirmLeadership { group } => {
+            Operation::CheckLease { group } if self.raft.holds_lease(group, now_ns) => {}
+            Operation::CheckLease { group } | Operation::ConfirmLeadership { group } => {
                 // On success, a later `Ready` carries the response.
                 return self.raft.read_index(group, request_id, now_ns).map(|()| None).map_err(|_| unavailable());
             }
@@ -267,7 +268,8 @@ impl StreamWorker {
                 return reply(OperationReply::StreamSizes(sizes.collect()));
             }
             Operation::StreamStates { groups } => {
-                let states = groups.into_iter().filter_map(|group| Some((group, self.replicas.state(group)?)));
+                let led = groups.into_iter().filter(|&group| self.raft.holds_lease(group, now_ns));
+                let states = led.filter_map(|group| Some((group, self.replicas.state(group)?)));
                 return reply(OperationReply::StreamStates(states.collect()));
             }
         }

@@ -69,6 +69,7 @@ impl Replica {
         } else if self.known_leader() == Some(from) {
             self.last_contact_ns = ctx.now_ns;
             self.reset_election_timeout(ctx);
+            self.record_keep_alive(ctx.now_ns);
         } else {
             return;
         }

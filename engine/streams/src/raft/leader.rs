@@ -321,6 +321,7 @@ impl Replica {
             }
         }
         self.advance_conf_change(ctx);
+        self.time_commits(ctx.now_ns);
         let Some(leader_state) = self.leader_state() else { return };
         let alive = leader_state.followers.iter().filter(|progress| ctx.nodes.is_alive(progress.peer.node, ctx.now_ns));
         let alive = alive.filter(|progress| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use natsfleet_core::invariants::{require, Checked};
 
+use super::health::AwaitedCommit;
 use super::membership::ConfState;
 use super::seats::AbsentVoters;
 use super::types::PeerId;
@@ -212,6 +213,8 @@ pub struct LeaderState {
     pub heartbeat_due_ns: u64,
     /// Time of the last proposal, read or configuration change.
     pub last_active_ns: u64,
+    /// Set while an entry is not committed.
+    pub awaited_commit: Option<AwaitedCommit>,
 }
 
 impl LeaderState {

@@ -157,7 +157,7 @@ impl Replica {
         let is_far_behind = reads.behind_since_ns.is_some_and(|since_ns| ctx.now_ns >= since_ns + LAG_GRACE_NS);
         let is_readable = is_intact
             && match health {
-                Ok(()) => true,
+                Ok(()) | Err(Unhealthy::NoCommits | Unhealthy::NoEntries) => true,
                 Err(Unhealthy::NotVoter) => false,
                 Err(Unhealthy::NoLeader | Unhealthy::Behind) => reads.is_readable && !is_far_behind,
             };

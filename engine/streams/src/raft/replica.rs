@@ -5,7 +5,7 @@
 
 use natsfleet_core::collections::hash::Rng;
 
-use super::health::CatchUpTarget;
+use super::health::{CatchUpTarget, KeepAliveSeries};
 use super::log::{Entry, EntryId, EntryType, RaftLog};
 use super::membership::ConfState;
 use super::message::{Append, Envelope, Message, SyncTerms};
@@ -140,6 +140,7 @@ pub struct Replica {
     pub last_contact_ns: u64,
     /// When this follower sent its leader a keep-alive, if it has since its election timer was last reset.
     pub asked_leader_ns: Option<u64>,
+    pub keep_alives: Option<KeepAliveSeries>,
     pub incoming_snapshot: Option<Box<IncomingSnapshot>>,
     pub recovery: Recovery,
     pub reads: Reads,
@@ -188,6 +189,7 @@ impl Replica {
             early_campaign_until_ns: 0,
             last_contact_ns: 0,
             asked_leader_ns: None,
+            keep_alives: None,
             incoming_snapshot: None,
             recovery: Recovery::default(),
             reads: Reads::default(),
@@ -420,6 +422,7 @@ impl Replica {
         self.quiesced = false;
         if leader.is_some() {
             self.last_contact_ns = ctx.now_ns;
+            self.keep_alives = None;
         }
         self.reset_election_timeout(ctx);
     }

@@ -111,6 +111,14 @@ impl Nodes {
             && now_ns < sent_ns + ROUND_TRIP_TIMEOUTS_MAX * self.timeout_ns
     }
 
+    /// Returns whether `node` is this node, or has echoed a heartbeat that keeps this one alive there for `margin_ns` more.
+    pub fn has_echoed_recently(&self, node: u32, now_ns: u64, margin_ns: u64) -> bool {
+        let is_recent = |peer: &Node| {
+            (1..=now_ns).contains(&peer.echoed_ns) && now_ns + margin_ns < peer.echoed_ns + self.timeout_ns
+        };
+        node == self.me || self.peers.get(&node).is_some_and(is_recent)
+    }
+
     pub fn handle_echo(&mut self, node: u32, sent_ns: u64, echoed_ns: u64) {
         let peer = self.peers.entry(node).or_default();
         (peer.sent_ns, peer.echoed_ns) = (sent_ns, echoed_ns);

@@ -45,14 +45,17 @@ class AccountDetails(Struct, frozen=True, kw_only=True, omit_defaults=True):
     domain: str = ""
     api: ApiStats
     tiers: Raw | None = None
+    unreported_streams: int = 0
+    """The usage lacks current figures for this many streams. An error would keep clients from using all the others."""
 
 
 class UsageSum(Struct):
-    """The bytes in all replicas of some streams, and their consumers."""
+    """The bytes in all replicas of some streams, and their consumers. The leaders of `unreported` did not answer."""
 
     memory: int = 0
     file: int = 0
     consumers: int = 0
+    unreported: int = 0
 
 
 AccountUsage: TypeAlias = Mapping[int, UsageSum]
@@ -81,6 +84,8 @@ def sum_streams(account: Account, by_group: Mapping[int, Usage]) -> AccountUsage
         assignment = stream.assignment
         current = by_group.get(assignment.group) or Usage(stream.reported_bytes, 0)
         total = usage[max(assignment.config.num_replicas, 1)]
+        if assignment.group not in by_group:
+            total.unreported += 1
         if assignment.config.storage == "memory":
             total.memory += current.bytes * len(assignment.peers)
         else:
@@ -95,6 +100,7 @@ def sum_streams(account: Account, by_group: Mapping[int, Usage]) -> AccountUsage
 def prepare_account_info(account: Account, usage: AccountUsage, *, domain: str) -> Callable[[], bytes]:
     """Return a function that encodes account info. Only the API counters differ between its results."""
     totals = encode_json(_summarize(account, None, usage, None if account.is_tiered else account.limits))
+    unreported = sum(total.unreported for total in usage.values())
     tiers = None
     if account.limits is not None and account.is_tiered:
         occupied = {replicas for replicas, total in usage.items() if total.consumers}
@@ -104,7 +110,8 @@ def prepare_account_info(account: Account, usage: AccountUsage, *, domain: str) 
 
     def encode() -> bytes:
         api = ApiStats(level=API_LEVEL, total=account.requests, errors=account.errors)
-        return merge_objects(totals, encode_json(AccountDetails(domain=domain, api=api, tiers=tiers)))
+        details = AccountDetails(domain=domain, api=api, tiers=tiers, unreported_streams=unreported)
+        return merge_objects(totals, encode_json(details))
 
     return encode
 

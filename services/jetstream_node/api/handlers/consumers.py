@@ -35,6 +35,7 @@ from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.engine import commands, queries
 from services.shared.engine.commands import PauseResult
+from services.shared.engine.operations import CheckLease
 from services.shared.engine.queries import ConsumerView
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -222,6 +223,7 @@ class ConsumerHandlers:
         _check_workqueue(stream, wanted.index, config, name=name, is_new=False)
         config = validation.validate_update(existing.config, config, bound=bound)
         if existing.config == config and not sourcing.resumes_at_ack_floor(config):
+            await self._store.operate(CheckLease(stream.group))  # a deposed leader may describe a deleted consumer
             return await self._query(stream, name)
         proposal = self._lifecycle.propose_consumer(account, stream, config, name=name, created=request.now)
         return await self._store.commit(proposal)

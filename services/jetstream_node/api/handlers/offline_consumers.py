@@ -1,6 +1,7 @@
 """Answers `CONSUMER.*` requests from the meta state, while all hosts of the stream are offline.
 
 The record may lack a consumer, so a name that is not in it gets the offline error, and not "consumer not found".
+For the same reason, a listing has that error too.
 """
 
 from __future__ import annotations
@@ -12,7 +13,14 @@ from msgspec.structs import astuple
 
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Success, paginate
+from services.jetstream_node.api.handlers.responses import (
+    LIST_PAGE,
+    NAMES_PAGE,
+    ConsumerPage,
+    IncompletePageError,
+    Success,
+    paginate,
+)
 from services.jetstream_node.consumers.records import is_recorded
 from services.jetstream_node.meta.entries import ConsumerRecord, DeleteConsumer
 from services.jetstream_node.schema.decoding import decode_optional, is_empty
@@ -29,15 +37,16 @@ class OfflineConsumerHandlers:
         self._meta = meta
         self._settings = settings
 
-    async def names(self, request: Request) -> ConsumerPage:
-        """Return a page of the recorded names."""
+    async def names(self, request: Request) -> NoReturn:
+        """Fail with a page of the recorded names."""
         paging, names = paginate(sorted(self._record(request)), self._offset(request), limit=NAMES_PAGE)
-        return ConsumerPage(*astuple(paging), consumers=names)
+        raise IncompletePageError(ErrorCode.STREAM_OFFLINE, page=ConsumerPage(*astuple(paging), consumers=names))
 
-    async def list(self, request: Request) -> ConsumerPage:
-        """Return a page that has no infos, and names the consumers as missing."""
+    async def list(self, request: Request) -> NoReturn:
+        """Fail with a page that has no infos, and names the consumers as missing."""
         paging, names = paginate(sorted(self._record(request)), self._offset(request), limit=LIST_PAGE)
-        return ConsumerPage(*astuple(paging), consumers=[], missing=names or UNSET)
+        page = ConsumerPage(*astuple(paging), consumers=[], missing=names or UNSET)
+        raise IncompletePageError(ErrorCode.STREAM_OFFLINE, page=page)
 
     async def info(self, request: Request) -> NoReturn:
         """Say that the consumer is offline, unless it has been deleted."""

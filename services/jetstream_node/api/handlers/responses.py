@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 from msgspec import UNSET, Raw, Struct, UnsetType
 
+from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import ConsumerInfo, StreamInfo
 from services.shared.engine.queries import StoredMessage, StreamState
 from services.shared.wire.jetstream_values import ErrorInfo
@@ -59,6 +60,14 @@ class ConsumerPage(Paging, frozen=True, kw_only=True):
     consumers: Sequence[str | ConsumerInfo]
     missing: Sequence[str] | UnsetType = UNSET
     """The names of the consumers of a stream that is offline."""
+
+
+class IncompletePageError(ApiError):
+    """A listing cannot be complete. Its response has what is known beside the error, because clients ignore `missing`."""
+
+    def __init__(self, err_code: int, description: str = "", *, page: StreamPage | ConsumerPage) -> None:
+        super().__init__(err_code, description)
+        self.page = page
 
 
 class FoundMessage(Struct, frozen=True):

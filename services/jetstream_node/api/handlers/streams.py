@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from msgspec import UNSET
 from msgspec.structs import astuple, replace
 
 from services.jetstream_node.api.handlers import bodies
@@ -15,6 +14,7 @@ from services.jetstream_node.api.handlers.responses import (
     LIST_PAGE,
     NAMES_PAGE,
     FoundMessage,
+    IncompletePageError,
     Purged,
     StreamPage,
     Success,
@@ -28,7 +28,7 @@ from services.jetstream_node.api.meta_leader.assignments import Creation, Stream
 from services.jetstream_node.api.meta_leader.moves import StreamMover, changes_peers
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.rpc.peer_rpc import ELECTION_RETRY_DELAYS_S, PeerRpc
 from services.jetstream_node.schema.config import StreamConfig, StreamConsumerLimits
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
@@ -44,6 +44,8 @@ from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.operations import ConfirmLeadership, GroupStatus
 from services.shared.wire.jetstream_errors import ErrorCode
 
+NAMED_MISSING_MAX: Final = 10
+"""The error of an incomplete listing names this many streams."""
 _MUTUALLY_EXCLUSIVE: Final = (
     {"seq", "last_by_subj"},
     {"seq", "start_time"},
@@ -253,18 +255,33 @@ class StreamHandlers:
         return StreamPage(*astuple(paging), streams=None if is_null else names)
 
     async def list(self, request: Request) -> StreamPage:
-        """Return a page of stream info, optionally filtered by subject."""
+        """Return a page of stream info, optionally filtered by subject. It fails unless each stream's leader answers."""
         params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
         paging, names = paginate(request.account.stream_names(params.subject), params.offset, limit=LIST_PAGE)
         streams = [request.account.streams[name] for name in names]
         results = await self._rpc.call_leaders(
-            [stream.group for stream in streams], messages.GetInfo(request.now, versions=False)
+            [stream.group for stream in streams],
+            messages.GetInfo(request.now, versions=False),
+            retry_delays_s=ELECTION_RETRY_DELAYS_S,
         )
-        missing = [stream.name for stream in streams if stream.group not in results]
-        infos = [
-            results.get(stream.group) or self._info_builder.offline_info(stream, now=request.now) for stream in streams
-        ]
-        return StreamPage(*astuple(paging), streams=infos, missing=missing or UNSET)
+        infos = [results[stream.group] for stream in streams if stream.group in results]
+        silent = [stream for stream in streams if stream.group not in results]
+        missing = [stream for stream in silent if request.account.streams.get(stream.name) is stream]
+        deleted_count = len(silent) - len(missing)
+        page = StreamPage(paging.total - deleted_count, paging.offset, paging.limit, streams=infos)
+        if missing:
+            raise self._describe_missing(page, missing)
+        return page
+
+    def _describe_missing(self, page: StreamPage, missing: Sequence[Stream]) -> IncompletePageError:
+        is_offline = any(map(self._info_builder.is_offline, missing))
+        code = ErrorCode.STREAM_OFFLINE if is_offline else ErrorCode.UNAVAILABLE
+        names = [stream.name for stream in missing]
+        named = ", ".join(names[:NAMED_MISSING_MAX])
+        if len(names) > NAMED_MISSING_MAX:
+            named += f" and {len(names) - NAMED_MISSING_MAX} more"
+        description = f"{code.description}: the list is incomplete, because no leader answers for {named}"
+        return IncompletePageError(code, description, page=replace(page, missing=names))
 
     async def info(self, request: Request) -> StreamInfo:
         """Return stream info, with subject counts and deleted sequences if requested."""

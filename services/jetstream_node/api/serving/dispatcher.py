@@ -18,7 +18,7 @@ from services.jetstream_node.api.handlers.request import (
     SyncHandler,
     WithHeaders,
 )
-from services.jetstream_node.api.handlers.responses import Failure, encode_typed
+from services.jetstream_node.api.handlers.responses import Failure, IncompletePageError, encode_typed
 from services.jetstream_node.api.serving.addressee import ADDRESSEE_LINE, Addressee
 from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.schema.config import API_LEVEL
@@ -181,7 +181,8 @@ class ApiDispatcher:
         self.on_error(
             account, ApiError(ErrorCode.STREAM_OFFLINE) if error.err_code == endpoint.offline_error else error, 1
         )
-        body = encode_typed(endpoint.response_type, Failure(error.info), endpoint.error_fields)
+        fields = error.page if isinstance(error, IncompletePageError) else endpoint.error_fields
+        body = encode_typed(endpoint.response_type, Failure(error.info), fields)
         return Response(body=body, err_code=error.err_code)
 
 

@@ -6,6 +6,7 @@ A router normally sends a request to one node, which forwards it if it does not 
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -18,7 +19,7 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Stream
-from services.shared.engine.operations import META, ConfirmLeadership
+from services.shared.engine.operations import META, CheckLease, ConfirmLeadership
 from services.shared.wire.jetstream_errors import ErrorCode
 
 TIMEOUT_S: Final = 4.0
@@ -130,6 +131,8 @@ class RequestRouter:
             leads = self._leaders.is_serving_leader(group) or (not call.is_sole and await self._await_election(call))
             if leads and group == META and not await self.confirm_meta_leadership():
                 continue
+            if leads and stream is not None and call.endpoint.is_info and not await self._confirm_stream(stream):
+                continue
             if _find_stream(call) is stream:  # it was not created or deleted meanwhile
                 return leads and (stream is None or await self._wait_serving(stream))
 
@@ -166,15 +169,25 @@ class RequestRouter:
         if self._standalone:
             return True
         lease = _Lease(self._leaders.term(META), time.monotonic_ns() + LEASE_NS)
-        try:
-            await self._store.operate(ConfirmLeadership(META))
-        except ApiError:
-            await self._leaders.wait_stepped_down(META, timeout_s=TIMEOUT_S)
-            if self._leaders.is_leader(META):
-                raise
+        if not await self._confirm(ConfirmLeadership(META)):
             return False
         self._lease = lease
         return True
+
+    async def _confirm_stream(self, stream: Stream) -> bool:
+        """Return whether this node still leads a stream. A deposed leader would describe an old state."""
+        return len(stream.assignment.hosts) == 1 or await self._confirm(CheckLease(stream.group))
+
+    async def _confirm(self, operation: ConfirmLeadership | CheckLease) -> bool:
+        """Return False once this node has stepped down. Raise ApiError if it leads on without a confirmation."""
+        with trio.move_on_after(TIMEOUT_S):
+            with suppress(ApiError):
+                await self._store.operate(operation)
+                return True
+            await self._leaders.wait_stepped_down(operation.group, timeout_s=TIMEOUT_S)
+        if self._leaders.is_leader(operation.group):
+            raise ApiError(ErrorCode.UNAVAILABLE)
+        return False
 
     async def leads_meta_group(self) -> bool:
         """Return whether this node is the meta leader, and a quorum confirms that."""

@@ -12,7 +12,6 @@ from services.jetstream_node.cluster.info import (
     build_cluster_info,
     build_meta_info,
     build_move_info,
-    build_offline_info,
     format_group_name,
 )
 from services.jetstream_node.cluster.stepdown import choose_transferee
@@ -61,7 +60,6 @@ def test_all_peers_are_listed_without_leader() -> None:
     info = returning_json(build_cluster_info)(CONTEXT, make_status(leader=0), group_name="S-R3F-x", since_ns=0)
     assert "leader" not in info
     assert [replica["name"] for replica in info["replicas"]] == ["n1", "n2", "n3"]
-    assert returning_json(build_offline_info)(CONTEXT, [2])["replicas"][0]["offline"]
 
 
 def test_meta_info_reports_size_and_quorum() -> None:

@@ -125,6 +125,70 @@ fn congestion_delays_commits_but_changes_no_role() {
     }
 }
 
+fn list_unhealthy(cluster: &Cluster) -> Vec<Option<Unhealthy>> {
+    cluster.nodes.iter().map(|node| node.unhealthy(cluster.now_ns).next().map(|(_, cause)| cause)).collect()
+}
+
+#[test]
+fn long_congestion_makes_every_replica_unhealthy_until_it_ends() {
+    let (mut cluster, leader) = congested();
+    cluster.run(4000);
+    assert_eq!(list_unhealthy(&cluster), [None; 3]);
+    let mut expected = [Some(Unhealthy::NoEntries); 3];
+    expected[leader] = Some(Unhealthy::NoCommits);
+    cluster.run(3000);
+    for _ in 0..100 {
+        cluster.run(100);
+        assert_eq!(list_unhealthy(&cluster), expected);
+    }
+    cluster.is_congested = false;
+    cluster.run(100);
+    assert_eq!(list_unhealthy(&cluster), [None; 3]);
+    cluster.run(20_000);
+    assert_eq!(list_unhealthy(&cluster), [None; 3]);
+    assert!(cluster.nodes.iter().all(|node| node.replicas[&GROUP].quiesced));
+}
+
+#[test]
+fn leader_is_unhealthy_if_its_commits_go_on_but_come_ever_later() {
+    let mut cluster = backlogged(&[]);
+    let leader = cluster.leader(4);
+    // Each round adds four times what the route carries meanwhile.
+    let has_stalled = (0..400).any(|_| {
+        cluster.nodes[leader].propose(4, vec![0; 20_000], cluster.now_ns).unwrap();
+        cluster.run(50);
+        cluster.nodes[leader].unhealthy(cluster.now_ns).any(|found| found == (4, Unhealthy::NoCommits))
+    });
+    assert!(has_stalled);
+}
+
+#[test]
+fn idle_leader_loses_its_lease_before_another_is_elected() {
+    for is_one_way in [false, true] {
+        let mut cluster = Cluster::new(3);
+        cluster.create(GROUP);
+        cluster.run(3000);
+        let leader = cluster.leader(GROUP);
+        let holders = |cluster: &Cluster| {
+            Vec::from_iter((0..3).filter(|&at| cluster.nodes[at].holds_lease(GROUP, cluster.now_ns)))
+        };
+        for _ in 0..1000 {
+            cluster.run(1);
+            assert_eq!(holders(&cluster), [leader]);
+        }
+        if is_one_way {
+            cluster.cut.extend((1..=3).map(|to| (leader as u32 + 1, to)));
+        } else {
+            cluster.isolate(leader as u32 + 1);
+        }
+        cluster.run(850);
+        assert!(holders(&cluster).is_empty());
+        assert_eq!(cluster.leader(GROUP), leader);
+        cluster.run(3000);
+        assert!(matches!(holders(&cluster)[..], [successor] if successor != leader));
+    }
+}
+
 #[test]
 fn leader_steps_down_during_congestion_if_its_followers_have_left_the_group() {
     let (mut cluster, leader) = congested();
