@@ -117,6 +117,11 @@ impl Rule {
     /// When a consumer of an interest stream is changed or deleted, only the messages that it has needed are checked.
     pub const RELEASES_BY_FILTER: Self = Self { since: 10 };
 
+    /// A scheduled message replaces the schedule on its target, as any other message does.
+    pub const FIRINGS_REPLACE_SCHEDULES: Self = Self { since: 13 };
+    /// After a reset, a `last_per_subject` consumer has only the last message of each subject ahead of it.
+    pub const RESETS_SKIP_OLD_REVISIONS: Self = Self { since: 13 };
+
     /// Each message has a later timestamp than the one before it, unless the clock was set back.
     pub const DISTINCT_TIMESTAMPS: Self = Self { since: 12 };
     /// A message reaches `max_age` by its own timestamp, even if later messages have earlier ones.

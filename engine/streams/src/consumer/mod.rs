@@ -55,7 +55,7 @@ pub(crate) use pending::RemovedSeqs;
 pub(crate) use pending::PENDING_VISITS;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
-pub(crate) use start::InitialSearch;
+pub(crate) use start::{skips_old_revisions, InitialSearch};
 pub(crate) use state::StateDraft;
 pub(crate) use status::Ending;
 

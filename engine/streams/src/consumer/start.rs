@@ -1,8 +1,8 @@
 //! Where a new consumer starts.
 
-use super::build_filter;
 use super::initial_seqs::InitialSeqs;
 use super::position::Position;
+use super::{build_filter, Consumer};
 use crate::api::StreamContext;
 use crate::api::{ConsumerConfig, DeliverPolicy};
 use crate::encoding::times::parse_time;
@@ -73,6 +73,19 @@ impl InitialSearch {
             Wanted::LastPerSubject(search) => store.continue_last_messages(search, filter, step, push)?,
         }
         Ok(self.running.take().map(|running| running.found).unwrap_or_default())
+    }
+}
+
+/// Returns whether a consumer starts with a list of the last messages, because the stream may have older ones too.
+pub(crate) fn skips_old_revisions(config: &ConsumerConfig, ctx: &StreamContext<'_>) -> bool {
+    config.deliver_policy == DeliverPolicy::LastPerSubject && !has_only_last_messages(ctx)
+}
+
+impl Consumer {
+    /// Has a consumer that was just reset deliver only `seqs` among the messages up to `last_seq`.
+    pub(crate) fn limit_to(&mut self, seqs: InitialSeqs, last_seq: u64) {
+        self.position.limit_to(seqs, last_seq);
+        self.position.free_passed_initial_seqs();
     }
 }
 

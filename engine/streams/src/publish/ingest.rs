@@ -184,7 +184,7 @@ impl Ingest {
             }
             _ => inbound.headers,
         };
-        let seq = contents.append(&InboundMessage { headers, ..*inbound }, time_ns, ttl, ctx.is_leader);
+        let seq = contents.append(&InboundMessage { headers, ..*inbound }, time_ns, ttl, ctx);
         if let (Some(previous), Some(republisher)) = (previous, &mut self.republisher) {
             republisher.send(seq, previous, contents.store_mut(), ctx);
         }

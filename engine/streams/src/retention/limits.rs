@@ -232,7 +232,7 @@ impl<B: BlockStorage> Contents<B> {
                 format!("NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: {ttl}\r\nNats-Rollup: sub\r\n\r\n");
             let marker = InboundMessage { subject: &subject, headers: headers.as_bytes(), ..InboundMessage::default() };
             if !ctx.format.has(Rule::PUBLISHED_MARKERS) {
-                self.append(&marker, ctx.time_ns, Ttl::After(marker_ttl), ctx.is_leader);
+                self.append(&marker, ctx.time_ns, Ttl::After(marker_ttl), ctx);
             } else {
                 store_marker(&marker, self, ctx);
             }

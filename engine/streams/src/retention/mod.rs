@@ -264,11 +264,11 @@ impl<B: BlockStorage> Contents<B> {
 
     /// Stores a message, starts its TTL and returns its sequence. The caller enforces the limits afterwards.
     #[inline]
-    pub(crate) fn append(&mut self, message: &InboundMessage<'_>, time_ns: i64, ttl: Ttl, is_leader: bool) -> u64 {
+    pub(crate) fn append(&mut self, message: &InboundMessage<'_>, time_ns: i64, ttl: Ttl, ctx: &StreamContext<'_>) -> u64 {
         let seq = self.store.append(time_ns, message.subject, message.headers, message.payload);
-        let notified = self.consumers.on_stored(seq, message.subject, is_leader);
+        let notified = self.consumers.on_stored(seq, message.subject, ctx.is_leader);
         self.store.add_work(notified);
-        self.schedules.on_stored(seq, time_ns, message);
+        self.schedules.on_stored(seq, time_ns, message, ctx.format);
         if let Ttl::After(ns) = ttl {
             self.store.add_work(MESSAGE_WORK);
             self.expiry.add_deadline(time_ns.saturating_add(ns), seq);

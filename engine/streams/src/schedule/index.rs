@@ -15,6 +15,7 @@ use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::pieces::Pieces;
 use crate::encoding::times::parse_time;
 use crate::entry::InboundMessage;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Halt, Step, Store, Unfinished, MESSAGE_WORK};
 
 /// After a backward clock step of up to this size, schedules wait for the clock so that no occurrence fires twice.
@@ -53,20 +54,20 @@ pub(crate) struct ScheduleIndex {
 }
 
 impl ScheduleIndex {
-    /// A message replaces the schedule on its subject, unless another schedule produced it.
+    /// A message replaces the schedule on its subject.
     #[inline]
-    pub(crate) fn on_stored(&mut self, seq: u64, time_ns: i64, message: &InboundMessage<'_>) {
+    pub(crate) fn on_stored(&mut self, seq: u64, time_ns: i64, message: &InboundMessage<'_>, format: Format) {
         if !message.headers.is_empty() && PREFIX_FINDER.find(message.headers).is_some() {
-            self.read_headers(seq, time_ns, message);
+            self.read_headers(seq, time_ns, message, format);
         } else if !self.by_seq.is_empty() {
             self.take_subject(message.subject);
         }
     }
 
-    fn read_headers(&mut self, seq: u64, time_ns: i64, message: &InboundMessage<'_>) {
+    fn read_headers(&mut self, seq: u64, time_ns: i64, message: &InboundMessage<'_>, format: Format) {
         let headers = ScheduleHeaders::parse(message.headers);
         let pattern = headers.parse_pattern().filter(|_| headers.target.is_some());
-        if pattern.is_some() || headers.scheduler.is_none() {
+        if pattern.is_some() || headers.scheduler.is_none() || format.has(Rule::FIRINGS_REPLACE_SCHEDULES) {
             self.take_subject(message.subject);
         }
         if let Some(pattern) = pattern {

@@ -57,7 +57,7 @@ fn store_at_origin_seq(
     }
     let (id, ttl) = sourced.id_and_ttl(ctx.config);
     contents.store_mut().skip_to(seq - 1);
-    contents.append(message, time_ns, ttl, ctx.is_leader);
+    contents.append(message, time_ns, ttl, ctx);
     if ctx.format.has(Rule::COMPLETE_RESTORES) && key == RESTORED {
         ingest.set_last_id(id);
     }

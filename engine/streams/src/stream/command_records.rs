@@ -81,6 +81,9 @@ pub(super) struct Reset {
     pub name: String,
     #[serde(default)]
     pub seq: u64,
+    /// The last message of each subject, if the consumer is limited to those. Each replica finds them.
+    #[serde(skip)]
+    pub last_seqs: Option<InitialSeqs>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

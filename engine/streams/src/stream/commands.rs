@@ -132,7 +132,7 @@ impl<B: BlockStorage> Stream<B> {
             Command::DeleteConsumer { name } => CommandV1::DeleteConsumer(DeleteConsumer { name }),
             Command::Pause { name, pause_until } => CommandV1::Pause(Pause { name, pause_until }),
             Command::Reset { name, seq } => {
-                let reset = Reset { name, seq };
+                let reset = Reset { name, seq, last_seqs: None };
                 reset.prepare(&mut self.contents, out);
                 CommandV1::Reset(reset)
             }

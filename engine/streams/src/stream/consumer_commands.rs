@@ -3,7 +3,7 @@
 use super::command_records::{CommandV1, CreateConsumer, DeleteConsumer, Pause, Reset, SetState};
 use super::Stream;
 use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, StreamContext};
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, Ending, InitialSearch};
+use crate::consumer::{skips_old_revisions, Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, Ending, InitialSearch};
 use crate::encoding::times::{format_time, parse_time};
 use crate::formats::Rule;
 use crate::retention::{Contents, Needed};
@@ -31,16 +31,25 @@ pub(super) fn pin_reads(
     time_ns.map_or(Ok(()), |time_ns| contents.store_mut().pin_seq_at(time_ns, step))
 }
 
-/// Does one step of the search for the messages with which a command's new consumer starts.
+/// Does one step of the search for the messages with which a command's consumer starts, or starts again.
 pub(super) fn find_initial_seqs(
     command: &mut CommandV1,
     (search, step): (&mut InitialSearch, Step),
     contents: &mut Contents<impl BlockStorage>,
     ctx: &StreamContext<'_>,
 ) -> Result<(), Unfinished> {
-    let CommandV1::CreateConsumer(create) = command else { return Ok(()) };
-    if create.start.is_none() && contents.consumers().committed(&create.name).is_none() {
-        create.initial_seqs = search.advance(&create.config, contents.store(), step, ctx)?;
+    let (consumers, store) = (contents.consumers(), contents.store());
+    match command {
+        CommandV1::CreateConsumer(create) if create.start.is_none() && consumers.committed(&create.name).is_none() => {
+            create.initial_seqs = search.advance(&create.config, store, step, ctx)?;
+        }
+        CommandV1::Reset(reset) if reset.seq == 0 && ctx.format.has(Rule::RESETS_SKIP_OLD_REVISIONS) => {
+            let config = consumers.committed(&reset.name).map(|consumer| &consumer.config);
+            if let Some(config) = config.filter(|config| skips_old_revisions(config, ctx)) {
+                reset.last_seqs = Some(search.advance(config, store, step, ctx)?);
+            }
+        }
+        _ => {}
     }
     Ok(())
 }
@@ -136,7 +145,7 @@ impl Reset {
     }
 
     pub(super) fn apply(
-        &self,
+        self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
@@ -162,7 +171,12 @@ impl Reset {
         }
         let before = if self.seq > 0 { self.seq - 1 } else { floor };
         let last_seq = contents.store().totals().last_seq;
-        contents.consumers_mut().update(number, last_seq, |consumer| consumer.reset(before));
+        contents.consumers_mut().update(number, last_seq, |consumer| {
+            consumer.reset(before);
+            if let Some(last_seqs) = self.last_seqs {
+                consumer.limit_to(last_seqs, last_seq);
+            }
+        });
         contents.release_needed(needed, ctx);
         let mut view = view(number, contents, ctx)?;
         view.reset_seq = before + 1;
