@@ -35,6 +35,7 @@ from services.shared.engine.events import (
     SlowConsumer,
 )
 from services.shared.engine.messages import REQUEST_TAG, Subscription
+from services.shared.engine.operations import HearHub
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.process.control import (
     AccountLookupDone,
@@ -419,6 +420,8 @@ class JetStreamService:
         disconnected = tuple(sorted(info.disconnected_accounts))
         self._core.nodes.update_local(disconnected_accounts=disconnected)
         self._core.nodes.announce()
+        if info.hub_time_ns:
+            self._core.store.operate_nowait(HearHub(info.hub_time_ns))
         if info.joins_nats_server:
             self._core.meta_group.forbid_bootstrap()
         self._subscriptions.on_router_info(info)

@@ -276,6 +276,7 @@ class Router:
         self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
         self._system.attach_leafnodes(service)
         service.on_template = self._on_template
+        service.on_hub_time = self._roles.report_hub_time
 
     def _start_edge(self) -> None:
         service, port = self._dispatcher.leafnodes, self._plan.ports.get(LEAF_LISTENER)

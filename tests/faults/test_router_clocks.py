@@ -1,11 +1,17 @@
 """A step of a router's wall clock deletes no MQTT session and a corrected clock admits fresh credentials."""
 
+import base64
+import json
 import time
 
+import pytest
+
 from tests.conformance.auth.test_jwt_users import USER, connect_as, expect_rejected
+from tests.kit.console import until_problem
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
-from tests.kit.mqtt import mqtt_config, mqtt_port
+from tests.kit.mqtt import mqtt_block, mqtt_config, mqtt_port
 from tests.kit.servers import ServerKind, running_server
 from tests.kit.wall_clocks import WallClock
 
@@ -27,6 +33,54 @@ async def test_step_forward_keeps_mqtt_sessions_and_their_messages(tmp_path, mqt
         message = await device.next_message()
         assert message.payload == b"kept" and 3500 < message.properties.MessageExpiryInterval <= 3600
         await eventually(lambda: "The wall clock has stepped by +31536000 s" in server.log_text())
+
+
+@pytest.mark.parametrize("days", [365, pytest.param(-365, marks=pytest.mark.long)])
+async def test_start_with_a_wrong_clock_keeps_mqtt_sessions_and_their_messages(fleet, mqtt5, days):
+    clock = WallClock(fleet.folder / "n1")
+    cluster = JetStreamCluster(fleet, 1, options={"n1": {"more_environment": clock.environment()}})
+
+    async def connect_device():
+        await cluster.start(more=mqtt_block()).wait_healthy()
+        return await mqtt5(mqtt_port(fleet["n1"]), "device", clean=False, SessionExpiryInterval=3600)
+
+    async def queue_message(device, text):
+        await device.disconnect()
+        await (await mqtt5(mqtt_port(fleet["n1"]))).publish("orders", text, 1, MessageExpiryInterval=3600)
+        await cluster.stop("n1")
+
+    device = await connect_device()
+    await device.subscribe("orders", 1)
+    for offset_s in (days * DAY_S, 0):
+        await queue_message(device, f"before {offset_s}")
+        clock.set_offset(offset_s)
+        device = await connect_device()
+        assert device.session_present
+        while (await device.next_message()).payload != f"before {offset_s}".encode():
+            pass  # the previous message may come again
+        if offset_s:
+            assert "the last time that the node knew" in (await until_problem(fleet["n1"], "ClockWrong"))["cause"]
+
+
+@pytest.mark.long
+async def test_session_that_was_closed_while_the_clock_was_behind_ages_from_the_correction(fleet, mqtt5):
+    clock = WallClock(fleet.folder / "n1")
+    cluster = JetStreamCluster(fleet, 1, options={"n1": {"more_environment": clock.environment()}})
+    clock.set_offset(-30 * DAY_S)
+    await cluster.start(more=mqtt_block()).wait_healthy()
+    await (await mqtt5(mqtt_port(fleet["n1"]), "device", SessionExpiryInterval=3600)).disconnect()
+    async with cluster.client() as js:
+
+        async def read_closed_s():
+            found = await js.api("STREAM.MSG.GET.$MQTT_sessions", last_by_subj="$MQTT.sessions.*.state.*")
+            return json.loads(base64.b64decode(found["message"]["data"])).get("closed_ms", 0) / 1000
+
+        async def is_stamped_anew():
+            return abs(await read_closed_s() - time.time()) < 60
+
+        await eventually(read_closed_s)
+        clock.set_offset(0)
+        await eventually(is_stamped_anew, within_s=60)
 
 
 async def test_corrected_clock_admits_fresh_jwts(tmp_path, dial):

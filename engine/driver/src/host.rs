@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +22,7 @@ pub trait Simulator: Sync {
     fn now(&self) -> Instant;
     fn wall_ns(&self) -> i64;
     fn boot_ns(&self) -> i64;
+    fn boot_id(&self) -> String;
     fn fill_random(&self, bytes: &mut [u8]);
     /// Takes over a thread's work, and returns the number for `join`.
     fn start_thread(&self, kind: SharedThread, thread: Box<dyn Turns>) -> usize;
@@ -104,6 +106,22 @@ pub fn wall_ns() -> i64 {
 /// Returns a monotonic time that also advances while the machine is suspended.
 pub fn boot_ns() -> i64 {
     simulator().map_or_else(sys::read_boot_ns, Simulator::boot_ns)
+}
+
+/// Returns a text that changes whenever `boot_ns` starts anew. It is empty if the kernel does not tell.
+pub fn boot_id() -> String {
+    simulator().map_or_else(|| sys::read_boot_id().unwrap_or_default(), Simulator::boot_id)
+}
+
+/// Returns whether a time service confirms the system clock. A simulated machine has none.
+pub fn is_clock_synchronized() -> bool {
+    simulator().is_none() && sys::is_clock_synchronized()
+}
+
+/// Returns when a file was last changed. The files of a simulated machine do not have its time.
+pub fn modified_ns(path: &Path) -> Option<i64> {
+    let modified = path.metadata().and_then(|metadata| metadata.modified()).ok().filter(|_| simulator().is_none())?;
+    modified.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
 
 /// Fills `bytes` from the kernel's random number generator. A generator in this process would repeat its output in a clone

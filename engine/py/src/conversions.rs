@@ -475,7 +475,7 @@ impl ToPy for queries::StoredMessage {
 }
 impl ToPy for queries::StreamState {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, num_deleted, deleted, lost, subjects, consumer_count } => instance!(py, queries.StreamState {messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, num_deleted, deleted, lost, subjects, consumer_count}),
+        Self { messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, num_deleted, deleted, lost, subjects, consumer_count, clock_lag } => instance!(py, queries.StreamState {messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, num_deleted, deleted, lost, subjects, consumer_count, clock_lag}),
     } }
 }
 impl ToPy for queries::StreamSurvey {
@@ -598,6 +598,7 @@ impl FromPy for operations::Operation {
         "OpenStream" => fields!(value, Self::OpenStream { setup, config, placement }),
         "RemoveStream" => fields!(value, Self::RemoveStream { group }),
         "Quarantine" => fields!(value, Self::Quarantine { group, reason }),
+        "LastMessageTime" => fields!(value, Self::LastMessageTime { group }),
         "Archive" => fields!(value, Self::Archive { group, first, last, bytes }),
         "Restore" => fields!(value, Self::Restore { group, entries, is_granted }),
         "Assign" => fields!(value, Self::Assign { group, nodes }),
@@ -638,6 +639,8 @@ impl FromPy for operations::Operation {
         "Survey" => fields!(value, Self::Survey { group, after, views }),
         "NearQuotas" => fields!(value, Self::NearQuotas {  }),
         "ClockProblem" => fields!(value, Self::ClockProblem {  }),
+        "NodeTime" => fields!(value, Self::NodeTime {  }),
+        "HearHub" => fields!(value, Self::HearHub { time_ns }),
         "IsClockChecked" => fields!(value, Self::IsClockChecked { peers }),
         "IsErased" => fields!(value, Self::IsErased { group, index }),
         "DiskWaits" => fields!(value, Self::DiskWaits {  }),
@@ -662,6 +665,8 @@ impl ToPy for operations::OperationReply {
         Self::Survey(value) => value.to_py(py),
         Self::NearQuotas(value) => value.to_py(py),
         Self::ClockProblem(value) => value.to_py(py),
+        Self::NodeTime(value) => value.to_py(py),
+        Self::LastMessageTime(value) => value.to_py(py),
         Self::IsClockChecked(value) => value.to_py(py),
         Self::IsErased(value) => value.to_py(py),
         Self::DiskWaits(value) => value.to_py(py),

@@ -31,8 +31,8 @@ impl MqttEngine {
         self.submit(py, move |engine, _| engine.configure_mqtt(settings.0));
     }
 
-    fn set_wall_clock(&self, py: Python<'_>, readings_ms: Vec<u64>) {
-        self.submit(py, move |engine, now_ns| engine.set_wall_clock(&readings_ms, now_ns));
+    fn set_wall_clock(&self, py: Python<'_>, readings_ms: Vec<u64>, held_before_ms: u64) {
+        self.submit(py, move |engine, now_ns| engine.set_wall_clock(&readings_ms, held_before_ms, now_ns));
     }
 
     /// Says where an account's streams are. The account's other commands need this first.

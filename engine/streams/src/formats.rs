@@ -121,6 +121,8 @@ impl Rule {
     pub const FIRINGS_REPLACE_SCHEDULES: Self = Self { since: 13 };
     /// After a reset, a `last_per_subject` consumer has only the last message of each subject ahead of it.
     pub const RESETS_SKIP_OLD_REVISIONS: Self = Self { since: 13 };
+    /// The messages that a clock stamped while it was behind age from its correction.
+    pub const CORRECTED_AGES: Self = Self { since: 13 };
 
     /// Each message has a later timestamp than the one before it, unless the clock was set back.
     pub const DISTINCT_TIMESTAMPS: Self = Self { since: 12 };

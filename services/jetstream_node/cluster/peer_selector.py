@@ -235,6 +235,10 @@ class PeerSelector:
         members = (peer for peer in stream.assignment.peers if peer in self._machine.nodes)
         return next(map(self._nodes.cluster_of, members), "")
 
+    def count_online(self, node_ids: Iterable[int]) -> int:
+        """Return how many of these nodes are online."""
+        return sum(self._nodes.is_online(node_id) for node_id in node_ids)
+
     def common_format(self) -> int:
         """Return the newest stored format that all online nodes can read."""
         return min(node.store_format_max for node in self._nodes.online_nodes())

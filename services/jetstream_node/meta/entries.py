@@ -78,11 +78,15 @@ class CompleteRestore(Struct, frozen=True, tag="filled"):
     name: str
 
 
-class ActivateReplacement(Struct, frozen=True, tag="replace"):
-    """Give the staged stream `name` its final configuration, and delete the stream that had that name. Needs format 9."""
+class ActivateReplacement(Struct, frozen=True, tag="replace", omit_defaults=True):
+    """Give the staged stream `name` its final configuration, and delete the stream that had that name. Needs format 9.
+
+    `cutoff_ns` is that of `DeleteStream`.
+    """
 
     account: str
     name: str
+    cutoff_ns: int = 0
 
 
 class RecordBackup(Struct, frozen=True, tag="backed_up"):
@@ -92,11 +96,15 @@ class RecordBackup(Struct, frozen=True, tag="backed_up"):
     time_s: int
 
 
-class DeleteStream(Struct, frozen=True, tag="delete"):
-    """Delete a stream. Its group ID is never reused."""
+class DeleteStream(Struct, frozen=True, tag="delete", omit_defaults=True):
+    """Delete a stream. Its group ID is never reused.
+
+    A replica with a message from after `cutoff_ns` has missed the deletion. That field needs format 13.
+    """
 
     account: str
     name: str
+    cutoff_ns: int = 0
 
 
 class RecordConsumers(Struct, frozen=True, tag="consumers"):

@@ -28,6 +28,7 @@ VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
 STREAMS_PER_STEP: Final = 64
+CUTOFFS_MAX: Final = 1024
 _STREAMS_START: Final = re.compile(r'{"version":[^[{]*"streams": *\[')
 """Every release begins a snapshot like this. Any other text is decoded in one piece."""
 _STREAM_START: Final = re.compile(r"\s*,?\s*(?={)")
@@ -155,6 +156,7 @@ class _Snapshot(Struct, frozen=True, kw_only=True):
     skipped: list[int] = []
     backups: OmitDefault[dict[str, int]] = {}
     purges: OmitDefault[dict[str, int]] = {}
+    cutoffs: OmitDefault[tuple[tuple[int, int], ...]] = ()
 
 
 class MetaStateMachine:
@@ -182,6 +184,8 @@ class MetaStateMachine:
         """The Unix time of each account's last successful backup."""
         self.purges: dict[str, int] = {}
         """The accounts that are being purged, each with the group ID below which its streams are to be deleted."""
+        self._cutoffs: dict[int, int] = {}
+        """The `cutoff_ns` of the latest deletions by group, oldest first."""
         self._skipped: list[int] = []
         """The first group ID of each skipped range."""
 
@@ -203,12 +207,13 @@ class MetaStateMachine:
             case entries.CompleteRestore(account, name):
                 before = self.assignments.get((account, name))
                 return None if before is None else self._put(before, replace(before, restorer=0))
-            case entries.ActivateReplacement(account, name):
-                return self._activate_replacement(index, account, name)
+            case entries.ActivateReplacement():
+                return self._activate_replacement(index, entry)
             case entries.RecordBackup(accounts, time_s):
                 self.backups |= dict.fromkeys(accounts, time_s)
-            case entries.DeleteStream(account, name):
-                return AssignmentChange(before, None) if (before := self._delete(account, name)) else None
+            case entries.DeleteStream(account, name, cutoff_ns):
+                before = self._delete(account, name, cutoff_ns=cutoff_ns)
+                return AssignmentChange(before, None) if before else None
             case entries.RecordConsumers() | entries.DeleteConsumer():
                 return self._change_consumers(entry)
             case entries.BeginPurge(account):
@@ -276,18 +281,23 @@ class MetaStateMachine:
         after = replace(before, consumers=entry.consumers, has_unrecorded_consumers=entry.too_many)
         return self._put(before, replace(after, deleted_consumers=deleted))
 
-    def _delete(self, account: str, name: str) -> StreamAssignment | None:
+    def _delete(self, account: str, name: str, *, cutoff_ns: int) -> StreamAssignment | None:
         if (before := self.assignments.pop((account, name), None)) is not None:
             del self.by_group[before.group], self._encoded[before.group]
             self.unsettled.discard(before.group)
             self.loads.record(before.config, before.peers, -1)
+            if cutoff_ns:
+                self._cutoffs[before.group] = cutoff_ns
+            if len(self._cutoffs) > CUTOFFS_MAX:
+                del self._cutoffs[next(iter(self._cutoffs))]
         return before
 
-    def _activate_replacement(self, index: int, account: str, name: str) -> AssignmentChange | None:
+    def _activate_replacement(self, index: int, entry: entries.ActivateReplacement) -> AssignmentChange | None:
+        account, name = entry.account, entry.name
         before = self.assignments.get((account, name))
         if before is None or (config := before.final_config) is None:
             return None
-        replaced = self._delete(account, config.name)
+        replaced = self._delete(account, config.name, cutoff_ns=entry.cutoff_ns)
         del self.assignments[account, name]
         change = self._put(before, replace(before, config=config, final_config=None, version=index))
         return replace(change, replaced=replaced)
@@ -317,6 +327,12 @@ class MetaStateMachine:
         is_skipped = any(first <= group < first + SKIPPED_GROUPS for first in self._skipped)
         return group < self.next_group and group not in self.by_group and not is_skipped
 
+    def find_cutoff(self, group: int) -> int | None:
+        """Return a time after which a deleted stream should have stored nothing, if one is known."""
+        if group in self._cutoffs or len(self._cutoffs) < CUTOFFS_MAX:
+            return self._cutoffs.get(group)
+        return next(iter(self._cutoffs.values()))  # a forgotten deletion was before the oldest known one
+
     @property
     def has_held_streams(self) -> bool:
         """Whether a stream was ever created."""
@@ -337,6 +353,7 @@ class MetaStateMachine:
             skipped=self._skipped,
             backups=self.backups,
             purges=self.purges,
+            cutoffs=tuple(self._cutoffs.items()),
         )
         head, _, tail = json.dumps(to_json(snapshot)).partition("[]")  # `streams` is the first list
         streams = ", ".join([self._encoded[assignment.group] for assignment in self.assignments.values()])
@@ -359,6 +376,7 @@ class MetaStateMachine:
         self.membership_index = snapshot.membership_index
         self.store_format = snapshot.store_format
         self.backups, self.purges = dict(snapshot.backups), dict(snapshot.purges)
+        self._cutoffs = dict(snapshot.cutoffs)
         self.epoch, self._skipped = snapshot.epoch, snapshot.skipped
         return snapshot.version
 

@@ -30,6 +30,7 @@ from services.shared.engine import commands, queries
 from services.shared.engine.operations import (
     Assign,
     GroupStatus,
+    LastMessageTime,
     Quarantine,
     RemoveStream,
 )
@@ -38,6 +39,7 @@ from services.shared.process.batches import BATCH_SIZE, for_each_batch
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.times import rfc3339
 
 RETRY_S: Final = 0.25
 """Delay before retrying a step that failed because of a leader change."""
@@ -476,8 +478,13 @@ class Reconciler:
         """Return why a replica due for removal may hold the only copy of some messages, or an empty string."""
         if group in self._unverified:
             return "the node had lost its identity, and the meta group does not assign this stream to it"
+        if self._machine.was_deleted(group):
+            cutoff_ns = self._machine.find_cutoff(group)
+            if cutoff_ns is None or await self._store.operate(LastMessageTime(group)) <= cutoff_ns:
+                return ""
+            return f"the stream was deleted, but this replica stored messages after {rfc3339(cutoff_ns)}"
         if assignment is None:
-            return "" if self._machine.was_deleted(group) else "the meta group has no record of this stream"
+            return "the meta group has no record of this stream"
         try:
             view = await self._store.operate(GroupStatus(group))
             is_assigned, last_term = view.is_assigned, view.last_term

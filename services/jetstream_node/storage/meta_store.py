@@ -16,7 +16,7 @@ from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, is_encrypted
 from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.operations import SetFormat, SetRemoved
+from services.shared.engine.operations import NodeTime, SetFormat, SetRemoved
 from services.shared.files.atomic_write import CorruptFileError, fsync_directory, quarantine_file
 from services.shared.system.jetstream_status import MetaSnapshot
 from services.shared.telemetry.release import STORE_FORMAT_MAX
@@ -345,6 +345,10 @@ class MetaStore:
                 raise unavailable("the meta leader has changed, so the outcome of the request is unknown") from None
             raise
         return change
+
+    async def read_time_ns(self) -> int:
+        """Return the time for an entry that replicas compare with the timestamps of their messages."""
+        return await self._store.operate(NodeTime())
 
     async def wait_applied(self, index: int, *, timeout_s: float) -> None:
         """Wait until all entries up to `index` are applied. Raise ApiError on timeout."""

@@ -64,6 +64,7 @@ from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
 from services.shared.net.tls import UNPINNED_TEXT, matches_pins
+from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.system.enrolment import SiteRecord
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -505,6 +506,7 @@ class LeafConnectHandler:
             client_id=peer.cid,
             account=account.name,
             is_system=account.is_system,
+            time_ns=WALL_CLOCK.readings_ns()[0] if connect.sends_status else 0,
             permissions=granted,
             takes_status=connect.sends_status,
             site_template=None if site is None else _build_template(self.policy, site),

@@ -25,6 +25,7 @@ from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LEAF_PROTOCOL: Final = TRACING_PROTOCOL
 
+TIME_NS_MAX: Final = 1 << 62
 SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
 LINE_BYTES_MAX: Final = 64 << 10
 """Maximum length of an INFO or CONNECT line between servers."""
@@ -59,6 +60,8 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     takes_status: bool = False
     site_template: JsonObject | None = None
     """The declarations that the hub has for this server, which it has enrolled."""
+    time_ns: int = 0
+    """The hub's system time when it accepted the connection. Only natsfleet announces it."""
 
 
 class LeafConnect(Struct, frozen=True, kw_only=True):
@@ -118,6 +121,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         tls_required=reader.boolean("tls_required"),
         info_on_connect=reader.boolean("info_on_connect"),
         connect_info=reader.boolean("connect_info"),
+        time_ns=min(max(reader.integer("time_ns"), 0), TIME_NS_MAX),
         remote_account=reader.string("remote_account"),
         leafnode_urls=reader.strings("leafnode_urls"),
         ws_connect_urls=reader.strings("ws_connect_urls"),
@@ -201,6 +205,7 @@ def encode_connect_info(
     client_id: int,
     account: str,
     is_system: bool,
+    time_ns: int = 0,
     permissions: Permissions | None,
     takes_status: bool = False,
     site_template: JsonObject | None = None,
@@ -211,6 +216,8 @@ def encode_connect_info(
         values["takes_status"] = True
     if site_template is not None:
         values["site_template"] = site_template
+    if time_ns:
+        values["time_ns"] = time_ns
     if permissions is not None:
         values["import"] = _encode_permission(permissions.subscribe)
         values["export"] = _encode_permission(permissions.publish)

@@ -80,6 +80,7 @@ class LeafnodeService:
         self.acceptor = LeafAcceptor(config=config.listener, connect_handler=connect_handler, engine=engine, log=log)
         self.outages = RemoteOutages()
         self.on_status_wanted: Callable[[LeafPeer], None] = lambda hub: None
+        self.on_hub_time: Callable[[int], None] = lambda time_ns: None
         self.on_template: Callable[[JsonObject], None] = lambda template: None
         self._engine = engine
         self._remotes = config.remotes
@@ -289,6 +290,8 @@ class LeafnodeService:
         if not closed.is_set():
             with Boundary(self._log, "a system event"):
                 self.connect_handler.on_connected(peer)
+            if info.time_ns and peer.spoke:
+                self.on_hub_time(info.time_ns)
             if info.takes_status and peer.spoke:
                 with Boundary(self._log, "the status for the hub"):
                     self.on_status_wanted(peer)

@@ -10,6 +10,7 @@ import trio
 
 from services.router.jetstream.client import StoreError
 from services.router.mqtt.client import Client
+from services.router.mqtt.clock import ClockCheck
 from services.router.mqtt.consumers import Consumers
 from services.router.mqtt.ownership import Ownership, SessionLocks
 from services.router.mqtt.records import State
@@ -59,6 +60,7 @@ class Account:
         self.sweeper = Sweeper(
             self.client, self.store, self.ownership, self.locks, router_id=router_id, on_error=self._warn, log=log
         )
+        self.clock = ClockCheck(engine, self.client, self.sweeper, account=name)
         self._engine = engine
         self._log = log
         self._opening: _Opening | None = None
@@ -70,6 +72,7 @@ class Account:
             opening = self._opening = _Opening()
             try:
                 layout = await open_streams(self.client, account=self.name, log=self._log)
+                await self.clock.compare()
                 self.store.prefix, self.domain = layout.prefix, layout.domain
                 self._engine.open_store(self.number, api_prefix=self.client.settings.api_prefix, domain=layout.domain)
             except StoreError as error:

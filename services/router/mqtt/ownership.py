@@ -78,12 +78,21 @@ def _now_for(state: State) -> int:
     return WALL_CLOCK.now_for(state.closed_ms * 1_000_000) // 1_000_000
 
 
+def _is_stamped_early(state: State) -> bool:
+    """Return whether the session was closed while the clock was behind, and will expire too soon."""
+    return state.due_ms is not None and state.closed_ms * 1_000_000 in WALL_CLOCK.early_stamps_ns
+
+
 def _closed(state: State) -> State:
-    return replace(state, closed_ms=state.closed_ms or wall_ms())
+    if state.closed_ms and not _is_stamped_early(state):
+        return state
+    return replace(state, closed_ms=wall_ms())
 
 
 def find_deadline(state: State) -> float | None:
-    """Return when the will or the expiry of a closed session is due, on trio's clock."""
+    """Return when the will or the expiry of a closed session is due, or a new stamp, on trio's clock."""
+    if _is_stamped_early(state):
+        return trio.current_time()
     return None if state.due_ms is None else deadline_after((state.due_ms + 1 - _now_for(state)) * 1_000_000)
 
 
@@ -202,7 +211,7 @@ class Ownership:
         if state is None or state.owner != owner:
             return None
         now_ms = _now_for(state)
-        if not (owner or state.is_will_due(now_ms) or state.is_expired(now_ms)):
+        if not (owner or _is_stamped_early(state) or state.is_will_due(now_ms) or state.is_expired(now_ms)):
             return NotDue(find_deadline(state))
         state = replace(_closed(state), owner=self._router_id)
         return Lease(key=key, seq=record.seq, state=state, has_details=True)

@@ -13,6 +13,7 @@ from msgspec import Struct
 from services.router.lifecycle.core import RouterCore
 from services.router.mqtt.account import Account
 from services.router.mqtt.client import RESPONSE_TAG
+from services.router.mqtt.clock import share_wall_clock
 from services.router.mqtt.connection import Connection, ConsumerDeleted, Context
 from services.router.mqtt.consumers import SHARED_PREFIX, session_of
 from services.router.mqtt.ownership import router_subject
@@ -26,7 +27,6 @@ from services.shared.engine.messages import Message
 from services.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
 from services.shared.engine.native import MqttEngine
 from services.shared.net.replies import PendingRequests
-from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -142,11 +142,12 @@ class MqttService:
 
         self._nursery.start_soon(account.sweeper.follow, is_needed, name="MQTT sessions")
         self._nursery.start_soon(account.sweeper.run_timers, name="MQTT wills and expiry")
+        self._nursery.start_soon(account.clock.follow, name="MQTT clock check")
         return account
 
     async def _set_clock(self) -> None:
         while True:
-            self._engine.set_wall_clock([each // 1_000_000 for each in WALL_CLOCK.readings_ns()])
+            share_wall_clock(self._engine)
             await trio.sleep(CLOCK_INTERVAL_S)
 
     async def _publish_will(self, account: int, state: State) -> None:

@@ -65,6 +65,7 @@ class Sweeper:
         self._log = log
         self._prefix = ""
         self._seq = 0
+        self._is_outdated = False
         self._owners: dict[str, str] = {}
         self._deadlines: dict[str, float] = {}
         self._probes: dict[str, int] = {}
@@ -75,6 +76,10 @@ class Sweeper:
         if deadline is not None:
             self._deadlines[key] = deadline
             self._pause.deadline = min(self._pause.deadline, _after_pause(deadline))
+
+    def read_again(self) -> None:
+        """Have the next sweep compute the deadline of every session anew."""
+        self._is_outdated = True
 
     async def follow(self, is_needed: Callable[[], bool]) -> None:
         """Read new states and check their owners, until cancelled."""
@@ -103,6 +108,8 @@ class Sweeper:
     async def _read_states(self) -> None:
         if self._prefix != self._store.prefix:  # the stream was deleted and created again
             self._prefix, self._seq, self._owners, self._deadlines = self._store.prefix, 0, {}, {}
+        if self._is_outdated:
+            self._seq, self._is_outdated = 0, False
         is_asked = False
         async for record in self._store.read_all(f"{STATE}*", after=self._seq):
             self._seq, key = record.seq, record.name.removeprefix(STATE)

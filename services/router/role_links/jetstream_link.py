@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
@@ -43,6 +44,8 @@ class JetStreamLink:
         self._engine = engine
         self._on_deferral = on_deferral
         self._cid: int | None = None
+        self._hub_offset_ns: int | None = None
+        """The hub's time minus the monotonic time."""
         self._info = RouterInfo(
             expected_nodes=expected_nodes(routes, {}, jetstream={}),
             routed_nodes=_count_nodes(routes, {}, {}),
@@ -82,6 +85,11 @@ class JetStreamLink:
         """Report that a hub does not share its JetStream domain."""
         self._update(replace(self._info, hub_refusal=refusal))
 
+    def report_hub_time(self, time_ns: int) -> None:
+        """Report the present time of a hub."""
+        self._hub_offset_ns = time_ns - time.monotonic_ns()
+        self._send()
+
     def join_nats_server(self) -> None:
         """Report that nats-server peers run JetStream in this cluster."""
         self._update(replace(self._info, joins_nats_server=True))
@@ -95,13 +103,18 @@ class JetStreamLink:
         self._update(replace(self._info, reloaded_ns=at_ns))
 
     def _update(self, info: RouterInfo) -> None:
-        if info != self._info and self._cid is not None:
-            self._engine.send_to_peer(self._cid, info_line(info))
-        self._info = info
+        if info != self._info:
+            self._info = info
+            self._send()
+
+    def _send(self) -> None:
+        if self._cid is not None:
+            hub_time_ns = 0 if self._hub_offset_ns is None else self._hub_offset_ns + time.monotonic_ns()
+            self._engine.send_to_peer(self._cid, info_line(replace(self._info, hub_time_ns=hub_time_ns)))
 
     def on_open(self, cid: int) -> None:
         self._cid = cid
-        self._engine.send_to_peer(cid, info_line(self._info))
+        self._send()
 
     def on_info(self, cid: int, text: bytes) -> None:
         self._on_deferral(decode_json(text, JetStreamInfo).defers_to_hub)

@@ -127,6 +127,11 @@ class NodeRoles:
             domain.on_refusal = self._jetstream.report_refusal
             domain.defer(self._defers_to_hub)
 
+    def report_hub_time(self, time_ns: int) -> None:
+        """Pass a hub's present time to the JetStream role."""
+        if self._jetstream is not None:
+            self._jetstream.report_hub_time(time_ns)
+
     def _defer(self, defers: bool) -> None:
         self._defers_to_hub = defers
         self._forward_api()

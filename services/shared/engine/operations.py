@@ -186,6 +186,14 @@ class Quarantine(Operation[None], frozen=True):
     reason: str
 
 
+class LastMessageTime(Operation[int], frozen=True):
+    """Gets the timestamp of the last message that the local replica has stored, also if that is not open. The reply is 0 if
+    the replica is empty or unreadable, or if the timestamp is in the future.
+    """
+
+    group: int
+
+
 class Archive(Operation[ArchiveChunk], frozen=True):
     """Reads about `bytes` of the messages from `first` to `last`, in backup format."""
 
@@ -600,6 +608,16 @@ class NearQuotas(Operation[list[QuotaUse]], frozen=True):
 
 class ClockProblem(Operation[str], frozen=True):
     """Gets what is wrong with the node's system clock, or an empty string."""
+
+
+class NodeTime(Operation[int], frozen=True):
+    """Gets the time with which the node stamps messages, in nanoseconds."""
+
+
+class HearHub(Operation[None], frozen=True):
+    """Tells a leafnode the present time of its hub, which it uses while it is unsure of its own clock."""
+
+    time_ns: int
 
 
 class IsClockChecked(Operation[bool], frozen=True):

@@ -184,6 +184,8 @@ class StreamState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     lost: LostMessages | None = None
     subjects: Raw | None = None
     consumer_count: int
+    clock_lag: int = 0
+    """While the leader doubts its clock, messages age by a time that is this many nanoseconds earlier."""
 
 
 class StreamView(Struct, frozen=True, omit_defaults=True):

@@ -70,6 +70,8 @@ class RouterInfo(msgspec.Struct, frozen=True):
     follows_claims: bool = False
     """Sent for a jetstream_node of release 1.2.0, which makes no claims without it."""
     hub_refusal: HubRefusal = ""
+    hub_time_ns: int = 0
+    """The present time of the last hub that has told its time, or 0."""
 
     def reaches(self, server_id: str, cluster: str) -> bool:
         """Return whether all accounts have a route or gateway to a server."""

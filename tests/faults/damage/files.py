@@ -156,6 +156,7 @@ KINDS: Final = (
     FileKind("second_keys", Scope.NODE, "keys-again.json", needs_encryption=True),
     FileKind("stamp", Scope.NODE, "stamp"),
     FileKind("manifest", Scope.NODE, "manifest"),
+    FileKind("clock", Scope.NOTHING, "clock"),
     FileKind("lock", Scope.NOTHING, "lock"),
     FileKind("reserve", Scope.NOTHING, "reserve"),
     FileKind("newest_block", Scope.STREAM, "*.blk", last),

@@ -34,6 +34,18 @@ pub(crate) fn read_boot_ns() -> i64 {
     time.tv_sec * 1_000_000_000 + time.tv_nsec
 }
 
+/// Reads the ID that the kernel has drawn at its boot.
+pub(crate) fn read_boot_id() -> io::Result<String> {
+    Ok(std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().into())
+}
+
+/// Returns whether a time service has told the kernel that the system clock is right.
+pub(crate) fn is_clock_synchronized() -> bool {
+    // SAFETY: the structure has only integers, and with `modes` of zero the call changes nothing but the structure.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    state >= 0 && state != libc::TIME_ERROR
+}
+
 /// Fills `bytes` from the kernel's random generator.
 pub(crate) fn read_random(mut bytes: &mut [u8]) -> io::Result<()> {
     while !bytes.is_empty() {

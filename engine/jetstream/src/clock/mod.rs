@@ -1,11 +1,14 @@
 //! The stream worker's time sources. All waits run on monotonic time. Only [`NodeClock`] follows the system clock.
 
 mod agreement;
+mod last_known;
 mod node;
 mod peers;
+mod provisional;
 
+use std::path::Path;
 #[cfg(test)]
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Instant;
 
 use natsfleet_driver::host;
@@ -35,6 +38,8 @@ pub(crate) enum Clock {
 pub(crate) struct ClockFaults {
     pub(crate) stepped_ns: AtomicI64,
     pub(crate) suspended_ns: AtomicI64,
+    pub(crate) reboots: AtomicU64,
+    pub(crate) is_synchronized: AtomicBool,
 }
 
 impl Clock {
@@ -73,6 +78,33 @@ impl Clock {
             Self::System { .. } => host::wall_ns(),
             #[cfg(test)]
             Self::Manual { faults, .. } => self.boot_ns() + faults.stepped_ns.load(Ordering::Relaxed),
+        }
+    }
+
+    /// See [`host::boot_id`].
+    fn boot_id(self) -> String {
+        match self {
+            Self::System { .. } => host::boot_id(),
+            #[cfg(test)]
+            Self::Manual { faults, .. } => faults.reboots.load(Ordering::Relaxed).to_string(),
+        }
+    }
+
+    /// Returns whether a time service confirms the system clock.
+    fn is_synchronized(self) -> bool {
+        match self {
+            Self::System { .. } => host::is_clock_synchronized(),
+            #[cfg(test)]
+            Self::Manual { faults, .. } => faults.is_synchronized.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns when a file was last changed, if this clock has stamped it.
+    pub(crate) fn modified_ns(self, path: &Path) -> Option<i64> {
+        match self {
+            Self::System { .. } => host::modified_ns(path),
+            #[cfg(test)]
+            Self::Manual { .. } => None,
         }
     }
 

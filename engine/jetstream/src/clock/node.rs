@@ -1,11 +1,15 @@
 //! The one wall clock of a node's streams.
 
+use std::io;
 use std::mem::discriminant;
+use std::path::{Path, PathBuf};
 
 use natsfleet_streams::stream::WallClock;
 
-use super::agreement::{Agreement, Concern, Evidence, EARLIEST_NS};
+use super::agreement::{Agreement, Concern, Earlier, Evidence, EARLIEST_NS};
+use super::last_known::LastKnown;
 use super::peers::{disagree, PeerClocks};
+use super::provisional::ProvisionalTimes;
 use super::Clock;
 
 /// While the worker runs, it decides this often. It never wakes up for that.
@@ -14,6 +18,8 @@ const DECISION_INTERVAL_NS: i64 = 100_000_000;
 const PRECISION_NS: i64 = 1_000_000;
 /// The number of readings among which the quickest is used.
 const READINGS: usize = 3;
+/// After a power cut, the `clock` file is at most this much older than the cut.
+const SAVE_INTERVAL_NS: i64 = 300_000_000_000;
 
 /// The time of one iteration.
 #[derive(Debug, Clone, Copy)]
@@ -61,14 +67,30 @@ pub(crate) struct NodeClock {
     elapsed_ns: i64,
     decision_due_ns: i64,
     peers: PeerClocks,
+    /// The hub's time minus this node's uptime.
+    hub_offset_ns: Option<i64>,
     agreement: Agreement,
     wall: WallClock,
     concern: Option<Concern>,
+    provisional: ProvisionalTimes,
+    directory: PathBuf,
+    boot_id: String,
+    /// What this run has last tried to write to the `clock` file.
+    saved: Option<LastKnown>,
 }
 
 impl NodeClock {
-    pub(crate) fn new(clock: Clock, local_node: u32) -> Self {
-        let start = Offsets::measure(clock);
+    /// `last_write_ns` is when the store in `directory` was last changed. It stands in for a `clock` file that is lost, or
+    /// that an earlier release did not write.
+    pub(crate) fn new(clock: Clock, local_node: u32, directory: &Path, last_write_ns: Option<i64>) -> Self {
+        let (start, boot_id, known) = (Offsets::measure(clock), clock.boot_id(), LastKnown::read(directory));
+        let earlier = known.as_ref().map(|known| known.continued(&boot_id, start.boot_ns));
+        let agreement = Agreement::new(start.system_ns, earlier.or(last_write_ns.map(Earlier::AtLeast)));
+        let provisional = match (known.and_then(|known| known.provisional_since_ns), earlier) {
+            (Some(since_ns), _) => ProvisionalTimes::resumed(since_ns, agreement.continued_ns(0)),
+            (None, Some(Earlier::Exactly(_))) => ProvisionalTimes::settled(),
+            (None, _) => ProvisionalTimes::default(),
+        };
         Self {
             clock,
             start,
@@ -76,9 +98,14 @@ impl NodeClock {
             elapsed_ns: 0,
             decision_due_ns: 0,
             peers: PeerClocks::new(local_node),
-            agreement: Agreement::new(start.system_ns),
+            hub_offset_ns: None,
+            agreement,
             wall: WallClock::default(),
             concern: None,
+            provisional,
+            directory: directory.into(),
+            boot_id,
+            saved: None,
         }
     }
 
@@ -110,17 +137,38 @@ impl NodeClock {
         self.offsets = offsets;
         self.decision_due_ns = self.elapsed_ns + DECISION_INTERVAL_NS;
         let (system_ns, peers) = (self.offsets.system_ns + self.elapsed_ns, self.peers.readings(self.boot_ns()));
-        let evidence = Evidence { uptime_ns: self.uptime_ns(), system_ns, peers, members };
+        let (uptime_ns, witnesses) = (self.uptime_ns(), self.peers.accepted_times(self.boot_ns()));
+        let is_synchronized = self.agreement.heeds_time_service(uptime_ns) && self.clock.is_synchronized();
+        let hub_ns = self.hub_offset_ns.map(|offset_ns| offset_ns.saturating_add(uptime_ns));
+        let evidence = Evidence { uptime_ns, system_ns, peers, witnesses, hub_ns, is_synchronized, members };
         let decision = self.agreement.decide(&evidence);
+        let correction = if self.agreement.is_in_use() { self.provisional.follow(decision, uptime_ns) } else { None };
         // Each change makes the worker visit all streams.
         let settle = |old: i64, new: i64| if new != 0 && old.abs_diff(new) <= PRECISION_NS as u64 { old } else { new };
         self.wall = WallClock {
             offset_ns: settle(self.wall.offset_ns, decision.time_ns - self.now().timer_ns),
             lag_ns: settle(self.wall.lag_ns, decision.lag_ns),
+            correction,
         };
         let previous = std::mem::replace(&mut self.concern, decision.concern);
         (previous.as_ref().map(discriminant) != self.concern.as_ref().map(discriminant))
             .then(|| self.concern.map_or("the system clock is in use again".into(), Concern::describe))
+    }
+
+    /// Updates the `clock` file if it is outdated, or if the node `is_stopping`. A failed write is repeated after the interval.
+    pub(crate) fn save(&mut self, is_stopping: bool) -> io::Result<()> {
+        let (boot_ns, time_ns) = (self.boot_ns(), self.agreement.continued_ns(self.uptime_ns()));
+        let provisional_since_ns = self.provisional.since_ns();
+        let is_current = self.saved.as_ref().is_some_and(|saved| {
+            boot_ns < saved.boot_ns + SAVE_INTERVAL_NS
+                && !disagree(saved.time_ns - saved.boot_ns, time_ns - boot_ns)
+                && saved.provisional_since_ns == provisional_since_ns
+        });
+        if !self.agreement.is_in_use() || (is_current && !is_stopping) {
+            return Ok(());
+        }
+        let known = LastKnown { boot_id: self.boot_id.clone(), boot_ns, time_ns, provisional_since_ns };
+        self.saved.insert(known).write(&self.directory)
     }
 
     /// Returns what is wrong with the system clock, or an empty string.
@@ -145,7 +193,13 @@ impl NodeClock {
             return String::new();
         }
         let boot_ns = self.clock.boot_ns();
-        self.peers.build_header(node, boot_ns, self.clock.system_ns())
+        let accepted_ns = self.agreement.testimony_ns(boot_ns - self.start.boot_ns);
+        self.peers.build_header(node, boot_ns, self.clock.system_ns(), accepted_ns)
+    }
+
+    /// Takes the present time of the hub. The caller must then decide.
+    pub(crate) fn hear_hub(&mut self, time_ns: i64) {
+        self.hub_offset_ns = (time_ns >= EARLIEST_NS).then(|| time_ns - self.uptime_ns());
     }
 
     /// Takes the headers of a Raft packet.

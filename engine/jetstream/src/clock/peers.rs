@@ -2,7 +2,7 @@
 //!
 //! The header has the sender's node ID, system time and boot time, and the receiver's last boot time plus the time that the
 //! sender has held it. That gives the round trip, so that a packet that has waited is not taken for a clock that is behind.
-//! Earlier releases ignore the header.
+//! The last field is the time that the sender has accepted, or 0. Release 1.2.0 neither sends nor reads that one.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +26,8 @@ struct Peer {
     boot_offset_ns: Option<i64>,
     /// The peer's system time minus this node's boot time.
     system_offset_ns: Option<i64>,
+    /// The same for the time that the peer has accepted.
+    accepted_offset_ns: Option<i64>,
     valid_until_ns: i64,
 }
 
@@ -46,16 +48,17 @@ impl PeerClocks {
         self.by_node.get(&node).is_none_or(|peer| peer.due_ns <= boot_ns)
     }
 
-    pub(super) fn build_header(&mut self, node: u32, boot_ns: i64, system_ns: i64) -> String {
+    pub(super) fn build_header(&mut self, node: u32, boot_ns: i64, system_ns: i64, accepted_ns: Option<i64>) -> String {
         let peer = self.by_node.entry(node).or_default();
         peer.due_ns = boot_ns + INTERVAL_NS;
         let echo_ns = peer.boot_offset_ns.map_or(0, |offset_ns| boot_ns.saturating_add(offset_ns));
-        format!("{HEADER_START}{} {system_ns} {boot_ns} {echo_ns}{HEADER_END}", self.local_node)
+        let accepted_ns = accepted_ns.unwrap_or(0);
+        format!("{HEADER_START}{} {system_ns} {boot_ns} {echo_ns} {accepted_ns}{HEADER_END}", self.local_node)
     }
 
     /// Returns true if the header is from a node that had no valid reading.
     pub(super) fn receive(&mut self, header: &[u8], boot_ns: i64) -> bool {
-        let Some((node, [system_ns, sent_ns, echo_ns])) = parse(header) else { return false };
+        let Some((node, [system_ns, sent_ns, echo_ns, accepted_ns])) = parse(header) else { return false };
         if node == self.local_node || self.by_node.len() >= PEERS_MAX && !self.by_node.contains_key(&node) {
             return false;
         }
@@ -69,6 +72,7 @@ impl PeerClocks {
         }
         if is_recent {
             let offset_ns = system_ns - boot_ns;
+            peer.accepted_offset_ns = (accepted_ns != 0).then(|| accepted_ns - boot_ns);
             if peer.system_offset_ns.replace(offset_ns).is_some_and(|earlier_ns| disagree(earlier_ns, offset_ns)) {
                 self.expire_readings_near(offset_ns);
             }
@@ -92,6 +96,12 @@ impl PeerClocks {
         let valid = self.by_node.values().filter(|peer| boot_ns < peer.valid_until_ns);
         valid.filter_map(|peer| Some(peer.system_offset_ns?.saturating_add(boot_ns))).collect()
     }
+
+    /// Returns the times that those peers have accepted.
+    pub(super) fn accepted_times(&self, boot_ns: i64) -> Vec<i64> {
+        let valid = self.by_node.values().filter(|peer| boot_ns < peer.valid_until_ns);
+        valid.filter_map(|peer| Some(peer.accepted_offset_ns?.saturating_add(boot_ns))).collect()
+    }
 }
 
 /// Compares two offsets of a system clock from this node's boot time.
@@ -99,12 +109,13 @@ pub(super) fn disagree(one_ns: i64, other_ns: i64) -> bool {
     one_ns.abs_diff(other_ns) > TOLERANCE_NS as u64
 }
 
-fn parse(header: &[u8]) -> Option<(u32, [i64; 3])> {
+fn parse(header: &[u8]) -> Option<(u32, [i64; 4])> {
     let line = std::str::from_utf8(header).ok()?.strip_prefix(HEADER_START)?.lines().next()?;
     let mut fields = line.split(' ');
     let node = fields.next()?.parse().ok()?;
     let mut time = || fields.next()?.parse().ok().filter(|time_ns| *time_ns >= 0);
-    Some((node, [time()?, time()?, time()?]))
+    let (system_ns, sent_ns, echo_ns) = (time()?, time()?, time()?);
+    Some((node, [system_ns, sent_ns, echo_ns, time().unwrap_or(system_ns)]))
 }
 
 #[cfg(test)]
@@ -116,11 +127,12 @@ mod tests {
     #[test]
     fn only_a_short_round_trip_gives_a_reading() {
         let (mut one, mut two) = (PeerClocks::new(1), PeerClocks::new(2));
-        two.receive(one.build_header(2, 10 * SECOND, 0).as_bytes(), 500 * SECOND);
+        two.receive(one.build_header(2, 10 * SECOND, 0, None).as_bytes(), 500 * SECOND);
         assert!(two.readings(500 * SECOND).is_empty());
-        let answer = two.build_header(1, 503 * SECOND, 7000 * SECOND);
+        let answer = two.build_header(1, 503 * SECOND, 7000 * SECOND, Some(600 * SECOND));
         one.receive(answer.as_bytes(), 13 * SECOND);
         assert_eq!(one.readings(14 * SECOND), [7001 * SECOND]);
+        assert_eq!(one.accepted_times(14 * SECOND), [601 * SECOND]);
         // The receiver was paused for a minute.
         one.receive(answer.as_bytes(), 73 * SECOND);
         assert!(one.readings(73 * SECOND).is_empty());

@@ -30,6 +30,11 @@ pub enum Operation {
         group: u32,
         reason: String,
     },
+    /// Gets the timestamp of the last message that the local replica has stored, also if that is not open. The reply is 0 if
+    /// the replica is empty or unreadable, or if the timestamp is in the future.
+    LastMessageTime {
+        group: u32,
+    },
     /// Reads about `bytes` of the messages from `first` to `last`, in backup format.
     Archive {
         group: u32,
@@ -215,6 +220,12 @@ pub enum Operation {
     NearQuotas {},
     /// Gets what is wrong with the node's system clock, or an empty string.
     ClockProblem {},
+    /// Gets the time with which the node stamps messages, in nanoseconds.
+    NodeTime {},
+    /// Tells a leafnode the present time of its hub, which it uses while it is unsure of its own clock.
+    HearHub {
+        time_ns: i64,
+    },
     /// Gets whether a majority has confirmed a time, or the node has heard the clocks of this many other nodes.
     IsClockChecked {
         peers: u32,
@@ -254,6 +265,8 @@ pub enum OperationReply {
     Survey(SurveyStep),
     NearQuotas(Vec<QuotaUse>),
     ClockProblem(String),
+    NodeTime(i64),
+    LastMessageTime(i64),
     IsClockChecked(bool),
     IsErased(bool),
     DiskWaits(DiskWaitTotals),

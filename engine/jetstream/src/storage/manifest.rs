@@ -31,7 +31,7 @@ use super::file_system::{sync_directory, FILE_MODE};
 use super::fingerprint::{is_linked, Fingerprint, Identity};
 use super::task_pool::TaskPool;
 
-const FILE: &str = "manifest";
+pub(crate) const FILE: &str = "manifest";
 const HEADER_BYTES: usize = 64;
 const STREAM_BYTES: usize = 32;
 

@@ -77,11 +77,16 @@ pub(super) fn report_damage(events: &EventQueue, group: u32, reason: &str) {
 
 /// Writes all of a replica's WAL entries into its files, committed or not, so that the files alone hold all it had.
 fn consolidate(raft: &mut Raft, stream: &mut Stream<StreamFiles>) -> Result<(), StorageError> {
+    replay(raft, stream);
+    stream.checkpoint().map(drop)
+}
+
+/// Applies the rest of the log to a stream that is not in use.
+fn replay(raft: &mut Raft, stream: &mut Stream<StreamFiles>) {
     stream.pass_unreadable();
     let (group, applied) = (stream.setup().group, stream.applied());
     // What comes before a damaged entry is still worth keeping.
     let _damaged = raft.replay(group, applied, |index, data| stream.apply(index, data, &mut Effects::default()));
-    stream.checkpoint().map(drop)
 }
 
 /// Returns the streams to checkpoint at shutdown, which are the largest. Replaying the WAL for the others is faster than
@@ -400,6 +405,22 @@ impl Lifecycle {
                 self.diverged.insert(group);
             }
         }
+    }
+
+    /// Returns the timestamp of a replica's last message, unless it is empty or cannot be opened.
+    pub(super) fn find_last_message_time(&mut self, raft: &mut Raft, replicas: &Replicas, group: u32) -> Option<i64> {
+        let totals = match replicas.get(group) {
+            Some(replica) => replica.stream().store().totals(),
+            None => {
+                let setup = StreamSetup { group, ..StreamSetup::default() };
+                let (mut stream, _) = self.open_files(setup, StreamConfig::default()).ok()?;
+                replay(raft, &mut stream);
+                let totals = stream.store().totals();
+                drop_later(stream);
+                totals
+            }
+        };
+        (totals.messages > 0).then_some(totals.last_time_ns)
     }
 
     /// Quarantines a replica that is not assigned to this node. Must be followed by `remove`.

@@ -59,7 +59,7 @@ use crate::replication::peers::Peers;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
 use crate::scheduler::{Event, Scheduler, Signals, JOBS_WORK};
 use crate::storage::directories::StreamDirs;
-use crate::storage::manifest::Manifest;
+use crate::storage::manifest::{self, Manifest};
 use crate::storage::reserve::Reserve;
 use crate::storage::stall::{StallGauge, StallTimer};
 use crate::storage::stamp::Stamp;
@@ -131,6 +131,7 @@ impl StreamWorker {
         events: Arc<EventQueue>,
         node: &NodeConfig,
     ) -> std::io::Result<Self> {
+        let last_write_ns = clock.modified_ns(&node.directory.join(manifest::FILE));
         let manifest = Arc::new(Mutex::new(Manifest::read(&node.directory)?));
         let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest), node.workers.get());
         let signals = Signals::default();
@@ -163,10 +164,12 @@ impl StreamWorker {
             events.warn("the store is a copy; its replicas rejoin their groups under new peer ids".into());
         }
         let is_wal_damaged = raft.distrust_damaged_sole_voters(0);
-        let recovered = recovered.iter().map(|recovered| recovered.group).filter(|group| *group != META).collect();
+        let recovered: BTreeSet<u32> =
+            recovered.iter().map(|recovered| recovered.group).filter(|group| *group != META).collect();
+        let last_write_ns = last_write_ns.filter(|_| !recovered.is_empty());
         // Raft was opened at time zero, so the time spent on recovery must not count towards its timeouts.
         let clock = clock.restarted();
-        let node_clock = NodeClock::new(clock, node.number);
+        let node_clock = NodeClock::new(clock, node.number, &node.directory, last_write_ns);
         let peers = Peers::new(node.system_account, node.raft_prefix.clone(), raft.peer_id().node);
         let meta = MetaGroup::recover(&mut raft, is_wal_damaged, clock, Arc::clone(&events));
         let mut worker = Self {
@@ -309,6 +312,14 @@ impl StreamWorker {
             self.events.warn(text);
         }
         self.replicas.set_time(self.node_clock.now());
+        self.save_time();
+    }
+
+    fn save_time(&mut self) {
+        if let Err(error) = self.node_clock.save(self.state == State::Stopping) {
+            self.events
+                .warn(format!("the file `clock` cannot be written, so the next start may postpone expiry: {error}"));
+        }
     }
 
     /// An index that was used survives the first round, so it is evicted only if the unused ones are not enough.
@@ -400,6 +411,7 @@ impl StreamWorker {
         }
         self.commit_and_wait();
         self.raft.close(self.clock.elapsed_ns());
+        self.save_time();
         self.check_files(FileChecks::finish);
     }
 }

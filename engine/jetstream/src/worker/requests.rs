@@ -4,6 +4,7 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder};
 use natsfleet_streams::formats::Format;
+use natsfleet_streams::stream::CLOCK_STEP_NS;
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
@@ -59,6 +60,7 @@ fn changed_group(operation: &Operation) -> Option<u32> {
         Operation::OpenStream { setup, .. } => Some(setup.group),
         Operation::RemoveStream { group }
         | Operation::Quarantine { group, .. }
+        | Operation::LastMessageTime { group }
         | Operation::Assign { group, .. }
         | Operation::Excuse { group, .. }
         | Operation::ChangeMembers { group, .. } => Some(*group),
@@ -252,6 +254,18 @@ impl StreamWorker {
             }
             Operation::NearQuotas {} => return reply(OperationReply::NearQuotas(self.replicas.near_quotas())),
             Operation::ClockProblem {} => return reply(OperationReply::ClockProblem(self.node_clock.problem())),
+            Operation::HearHub { time_ns } => {
+                self.node_clock.hear_hub(time_ns);
+                self.decide_time();
+            }
+            Operation::NodeTime {} => return reply(OperationReply::NodeTime(self.node_clock.now().wall_ns())),
+            Operation::LastMessageTime { group } => {
+                let time_ns = self.lifecycle.find_last_message_time(&mut self.raft, &self.replicas, group);
+                let present_ns = self.node_clock.now().wall_ns() + CLOCK_STEP_NS;
+                return reply(OperationReply::LastMessageTime(
+                    time_ns.filter(|&time_ns| time_ns <= present_ns).unwrap_or(0),
+                ));
+            }
             Operation::IsClockChecked { peers } => {
                 return reply(OperationReply::IsClockChecked(self.node_clock.is_checked(peers as usize)))
             }

@@ -34,6 +34,7 @@ pub(super) struct Machine {
     pub disk: Disk,
     pub clock_offset_ns: i64,
     pub changes_until_power_cut: Option<u32>,
+    power_cuts: u32,
 }
 
 struct Task {
@@ -101,7 +102,7 @@ pub(super) fn with_world<T>(action: impl FnOnce(&mut World) -> T) -> T {
 
 impl World {
     pub(super) fn add_machine(&mut self, disk: Disk) -> usize {
-        self.machines.push(Machine { disk, clock_offset_ns: 0, changes_until_power_cut: None });
+        self.machines.push(Machine { disk, clock_offset_ns: 0, changes_until_power_cut: None, power_cuts: 0 });
         self.machines.len() - 1
     }
 
@@ -158,6 +159,7 @@ impl World {
 
     pub(super) fn cut_power(&mut self, machine: usize) -> io::Result<usize> {
         self.machines[machine].changes_until_power_cut = None;
+        self.machines[machine].power_cuts += 1;
         self.machines[machine].disk.cut_power(&mut self.rng)
     }
 
@@ -267,6 +269,10 @@ impl Simulator for Machines {
 
     fn boot_ns(&self) -> i64 {
         with_world(|world| world.process().clock_ns as i64)
+    }
+
+    fn boot_id(&self) -> String {
+        with_world(|world| world.machine().power_cuts.to_string())
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {

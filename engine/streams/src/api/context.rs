@@ -17,6 +17,18 @@ pub struct WallClock {
     pub offset_ns: i64,
     /// While the clock is in doubt, messages age and schedules run by a time that is this much earlier.
     pub lag_ns: i64,
+    /// Set for a while after the clock has turned out to be behind. A leader records it in its stream's log.
+    pub correction: Option<ClockCorrection>,
+}
+
+/// Says that a clock was behind from `from_ns` on, until it was set to `to_ns`. Messages with a timestamp between the two
+/// age from `to_ns`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockCorrection {
+    /// The earliest timestamp of the wrong clock.
+    pub from_ns: i64,
+    /// The first time of the corrected clock.
+    pub to_ns: i64,
 }
 
 impl WallClock {

@@ -30,7 +30,7 @@ pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPoli
 pub use consumer_state::{ConsumerState, SavedPosition};
 pub(crate) use consumer_state::{InitialMessages, OrderedState, Part, PendingMessage, SequencePair};
 pub(crate) use context::{next_timestamp, ClockStep, StreamContext};
-pub use context::{WallClock, CLOCK_STEP_NS};
+pub use context::{ClockCorrection, WallClock, CLOCK_STEP_NS};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
 pub(crate) use error::require;
 pub use error::ApiError;

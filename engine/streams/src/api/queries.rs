@@ -134,6 +134,9 @@ pub struct StreamState {
     #[serde(skip_serializing_if = "is_default")]
     pub subjects: Option<EncodedJson>,
     pub consumer_count: usize,
+    /// While the leader doubts its clock, messages age by a time that is this many nanoseconds earlier.
+    #[serde(skip_serializing_if = "is_default")]
+    pub clock_lag: i64,
 }
 
 /// The messages that no replica could read, and their size.

@@ -1,5 +1,6 @@
 //! Finds the messages that have outlived their TTL or the stream's `max_age`.
 
+use super::corrections::Corrections;
 use super::deadlines::{Deadline, Deadlines};
 use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
@@ -18,6 +19,7 @@ pub(crate) struct Expiry {
     oldest: (u64, i64),
     after_step: AfterStep,
     ahead: Option<Ahead>,
+    pub(crate) corrections: Corrections,
 }
 
 /// What decides which message `max_age` removes next, apart from the messages.
@@ -89,6 +91,31 @@ impl Expiry {
         self.deadlines.earliest().filter(|deadline| deadline.time_ns <= now_ns).map(|deadline| deadline.seq)
     }
 
+    /// Moves the deadline of a message that a clock stamped while it was behind. Returns whether it is in the future now.
+    #[inline]
+    pub(super) fn correct_deadline(
+        &mut self,
+        seq: u64,
+        store: &mut Store<impl BlockStorage>,
+        step: Step,
+        ctx: &StreamContext<'_>,
+    ) -> Result<bool, Halt> {
+        if !self.corrections.may_concern(seq) {
+            return Ok(false);
+        }
+        store.await_message(seq, step)?;
+        store.add_work(MESSAGE_WORK);
+        let Some(message) = store.message_for_entry(seq)? else { return Ok(false) };
+        let ttl = PublishHeaders::parse(message.headers).ttl.and_then(|ttl| parse_ttl_as(ttl, ctx.format));
+        let Some(Ttl::After(ttl_ns)) = ttl else { return Ok(false) };
+        let deadline_ns = self.corrections.age_start_ns(message.time_ns).saturating_add(ttl_ns);
+        if deadline_ns <= ctx.ageing_ns {
+            return Ok(false);
+        }
+        self.add_deadline(deadline_ns, seq);
+        Ok(true)
+    }
+
     /// Returns the next message that has reached `max_age`. The caller must remove it.
     pub(super) fn next_too_old(
         &mut self,
@@ -100,7 +127,7 @@ impl Expiry {
         let scan = AgeScan { config, time_ns: ctx.time_ns, format: ctx.format };
         while let Some((seq, time_ns)) = self.oldest(store, scan, step)? {
             store.check_step(step)?;
-            if time_ns.saturating_add(config.max_age) > now_ns {
+            if self.corrections.age_start_ns(time_ns).saturating_add(config.max_age) > now_ns {
                 break;
             }
             store.add_work(MESSAGE_WORK / 2);
@@ -124,6 +151,7 @@ impl Expiry {
     ) -> Result<Option<i64>, Unfinished> {
         let by_age = match store.run_aside(|store, step| self.oldest(store, scan, step)) {
             Ok(oldest) => oldest.map(|(_, time_ns)| {
+                let time_ns = self.corrections.age_start_ns(time_ns);
                 time_ns.min(self.ahead.map_or(i64::MAX, |ahead| ahead.earliest_ns)).saturating_add(scan.config.max_age)
             }),
             Err(Halt::Unfinished) => return Err(Unfinished),
@@ -134,7 +162,7 @@ impl Expiry {
         Ok(by_age.into_iter().chain(by_ttl).min())
     }
 
-    /// Returns the oldest message subject to `max_age`, and the time from which it ages.
+    /// Returns the oldest message subject to `max_age`, and the time from which it ages unless that is corrected.
     fn oldest(
         &mut self,
         store: &mut Store<impl BlockStorage>,
@@ -222,12 +250,18 @@ impl Expiry {
         Ok(time_ns)
     }
 
-    pub(crate) fn save_age_scan(&self, out: &mut Vec<u8>) {
+    pub(crate) fn save_age_scan(&self, format: Format, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.age_exempt_until.to_le_bytes());
+        if format.has(Rule::CORRECTED_AGES) {
+            self.corrections.save(out);
+        }
     }
 
-    pub(crate) fn restore_age_scan(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    pub(crate) fn restore_age_scan(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         self.age_exempt_until = rest.u64()?;
+        if format.has(Rule::CORRECTED_AGES) {
+            self.corrections.restore(rest)?;
+        }
         Some(())
     }
 

@@ -123,7 +123,7 @@ impl<B: BlockStorage> Contents<B> {
         ctx: &StreamContext<'_>,
     ) -> Result<Option<FirstBlock>, Unfinished> {
         let is_plain = oldest == self.store.totals().first_seq && ctx.marker_ttl_ns() <= 0;
-        let time_ns = ctx.ageing_ns.saturating_sub(ctx.config.max_age);
+        let time_ns = self.expiry.corrections.timestamp_limit_ns(ctx.ageing_ns.saturating_sub(ctx.config.max_age));
         let block = self.store.first_block().filter(|block| is_plain && block.next_time_ns <= time_ns);
         let Some(block) = block else { return Ok(None) };
         Ok(self.store.is_first_block_older(time_ns, step)?.then_some(block))
@@ -170,6 +170,9 @@ impl<B: BlockStorage> Contents<B> {
         }
         while let Some(seq) = self.expiry.next_past_deadline(ctx.ageing_ns) {
             self.store.check_step(step)?;
+            if self.expiry.correct_deadline(seq, &mut self.store, step, ctx)? {
+                continue;
+            }
             let marked = self.subject_to_mark(seq, step, ctx)?;
             self.expiry.on_removed(seq);
             self.expire_one(seq, marked, ctx, &mut store_marker);

@@ -1,5 +1,6 @@
 //! The messages and consumers of a stream, and every rule that removes a message.
 
+mod corrections;
 mod deadlines;
 mod expiry;
 mod limits;
@@ -264,7 +265,13 @@ impl<B: BlockStorage> Contents<B> {
 
     /// Stores a message, starts its TTL and returns its sequence. The caller enforces the limits afterwards.
     #[inline]
-    pub(crate) fn append(&mut self, message: &InboundMessage<'_>, time_ns: i64, ttl: Ttl, ctx: &StreamContext<'_>) -> u64 {
+    pub(crate) fn append(
+        &mut self,
+        message: &InboundMessage<'_>,
+        time_ns: i64,
+        ttl: Ttl,
+        ctx: &StreamContext<'_>,
+    ) -> u64 {
         let seq = self.store.append(time_ns, message.subject, message.headers, message.payload);
         let notified = self.consumers.on_stored(seq, message.subject, ctx.is_leader);
         self.store.add_work(notified);

@@ -235,7 +235,7 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.log.save(out);
         out.extend_from_slice(&self.env.time_ns().to_le_bytes());
-        self.contents.expiry().save_age_scan(out);
+        self.contents.expiry().save_age_scan(format, out);
         push_string(out, &serde_json::to_vec(self.env.config()).unwrap_or_default());
         self.ingest.save_last_id(out);
         self.contents.expiry().save_deadlines(&mut pieces);
@@ -275,7 +275,7 @@ impl<B: BlockStorage> Stream<B> {
             StatePart { name: "totals", bytes: totals.into_bytes() },
             part("running hashes", &|out| self.log.save(out)),
             part("configurations", &|out| out.extend(serde_json::to_vec(self.env.config()).unwrap_or_default())),
-            part("positions of expiry", &|out| expiry.save_age_scan(out)),
+            part("positions of expiry", &|out| expiry.save_age_scan(format, out)),
             StatePart { name: "TTL deadlines", bytes: deadlines.join(0) },
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
             StatePart { name: "duplicate windows", bytes: window.join(0) },
@@ -294,7 +294,7 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.log = LogProgress::restore(rest)?;
         self.env.advance_clock(rest.i64()?);
-        self.contents.expiry_mut().restore_age_scan(rest)?;
+        self.contents.expiry_mut().restore_age_scan(self.env.format(), rest)?;
         self.env.replace_config(serde_json::from_slice(rest.string()?).ok()?);
         self.ingest.restore_last_id(rest)?;
         self.contents.restore_deadlines(rest)?;

@@ -1,7 +1,7 @@
 //! Follows the node's wall clock, and tells the replicas what they need to know about it.
 
 use super::Stream;
-use crate::api::{ClockStep, Effects, WallClock, CLOCK_STEP_NS};
+use crate::api::{ClockCorrection, ClockStep, Effects, WallClock, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, EntryBuilder, RecordKind};
 use crate::formats::Rule;
@@ -17,12 +17,15 @@ struct ClockRecord {
     lag_ns: i64,
     /// How far the leader's clock was stepped forward since its previous entry.
     stepped_ns: i64,
+    correction: Option<ClockCorrection>,
 }
 
 impl ClockRecord {
     fn find(data: &[u8]) -> Option<Self> {
         let mut body = Reader(entry::records_of(data).find(|(kind, _)| *kind == RecordKind::Clock)?.1);
-        Some(Self { lag_ns: body.i64()?, stepped_ns: body.i64()? })
+        let (lag_ns, stepped_ns) = (body.i64()?, body.i64()?);
+        let correction = body.i64().zip(body.i64()).map(|(from_ns, to_ns)| ClockCorrection { from_ns, to_ns });
+        Some(Self { lag_ns, stepped_ns, correction })
     }
 }
 
@@ -71,17 +74,40 @@ impl<B: BlockStorage> Stream<B> {
     pub fn record_clock(&mut self, entry: &mut EntryBuilder) {
         let (clock, stepped_ns) = (self.env.clock(), self.leader.take_clock_steps());
         let stepped_ns = if stepped_ns >= RECORDED_STEP_NS_MIN { stepped_ns } else { 0 };
-        if clock.lag_ns != 0 || stepped_ns != 0 {
-            let fields = [clock.lag_ns, stepped_ns].map(i64::to_le_bytes);
-            entry.push_record(RecordKind::Clock, |body| body.extend_from_slice(fields.as_flattened()));
+        let correction = self.unrecorded_correction();
+        if clock.lag_ns != 0 || stepped_ns != 0 || correction.is_some() {
+            let corrected = correction.into_iter().flat_map(|correction| [correction.from_ns, correction.to_ns]);
+            let fields = [clock.lag_ns, stepped_ns].into_iter().chain(corrected);
+            entry.push_record(RecordKind::Clock, |body| body.extend(fields.flat_map(i64::to_le_bytes)));
         }
+    }
+
+    #[inline]
+    fn unrecorded_correction(&self) -> Option<ClockCorrection> {
+        let correction = self.env.clock().correction?;
+        let is_recorded = self.contents.expiry().corrections.includes(correction);
+        (self.env.format().has(Rule::CORRECTED_AGES) && !is_recorded).then_some(correction)
+    }
+
+    /// Returns whether an idle stream must write an entry, because only this node knows that its messages are younger than
+    /// their timestamps.
+    #[inline]
+    pub(super) fn must_record_correction(&self) -> bool {
+        self.unrecorded_correction().is_some_and(|correction| {
+            let totals = self.store().totals();
+            totals.messages > 0 && totals.last_time_ns >= correction.from_ns
+        })
     }
 
     /// Follows the time of an entry that begins to be applied.
     #[inline]
     pub(super) fn advance_clock(&mut self, data: &[u8], time_ns: i64) {
         let record = self.env.format().has(Rule::POSTPONED_AGEING).then(|| ClockRecord::find(data));
-        let ClockRecord { lag_ns, stepped_ns } = record.flatten().unwrap_or_default();
+        let ClockRecord { lag_ns, stepped_ns, correction } = record.flatten().unwrap_or_default();
+        if let Some(correction) = correction.filter(|_| self.env.format().has(Rule::CORRECTED_AGES)) {
+            let totals = self.store().totals();
+            self.contents.expiry_mut().corrections.add(correction, totals.first_seq, totals.last_seq);
+        }
         let stepped_ns = stepped_ns.min(time_ns.saturating_sub(self.env.time_ns()));
         let forward = (stepped_ns > 0).then(|| ClockStep { by_ns: -stepped_ns, to_ns: time_ns });
         if let Some(step) = self.env.advance_clock(time_ns).or(forward) {

@@ -3,7 +3,9 @@
 use super::command_records::{CommandV1, CreateConsumer, DeleteConsumer, Pause, Reset, SetState};
 use super::Stream;
 use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, StreamContext};
-use crate::consumer::{skips_old_revisions, Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, Ending, InitialSearch};
+use crate::consumer::{
+    skips_old_revisions, Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, Ending, InitialSearch,
+};
 use crate::encoding::times::{format_time, parse_time};
 use crate::formats::Rule;
 use crate::retention::{Contents, Needed};

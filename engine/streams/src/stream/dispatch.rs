@@ -281,6 +281,9 @@ impl<B: BlockStorage> Stream<B> {
         if self.is_busy() {
             return Ok(None);
         }
+        if self.must_record_correction() {
+            return Ok(Some(self.leader.time_record_due_ns(i64::MIN)));
+        }
         let (config, clock) = (self.env.config(), self.env.clock());
         let others = [self.publisher.due_ns(), self.ingest.expiry_due_ns(config.duplicate_window)];
         let others = others.into_iter().flatten().map(|time_ns| clock.to_timer(time_ns));

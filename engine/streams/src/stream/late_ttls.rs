@@ -96,16 +96,15 @@ impl LateTtls {
             bytes += contents.store().size_of(seq).unwrap_or(STEP_BYTES);
             // An unreadable message is read again after its repair.
             let Ok(message) = contents.store_mut().message(seq) else { return Some(seq) };
-            let deadline_ns =
-                message.and_then(|message| match PublishHeaders::parse(message.headers).ttl.and_then(parse_ttl) {
-                    Some(Ttl::After(ns)) => Some(message.time_ns.saturating_add(ns)),
-                    _ => None,
-                });
-            match deadline_ns {
-                // TTLs were enabled when this message was stored, and so for all later ones.
-                Some(deadline_ns) if contents.has_deadline(deadline_ns, seq) => return None,
-                Some(deadline_ns) => drop(self.removals.insert((deadline_ns, seq))),
-                None => {}
+            let ttl = message.as_ref().and_then(|message| parse_ttl(PublishHeaders::parse(message.headers).ttl?));
+            if let (Some(time_ns), Some(Ttl::After(ttl_ns))) = (message.map(|message| message.time_ns), ttl) {
+                let deadline_ns = contents.expiry().corrections.age_start_ns(time_ns).saturating_add(ttl_ns);
+                if contents.has_deadline(deadline_ns, seq) || contents.has_deadline(time_ns.saturating_add(ttl_ns), seq)
+                {
+                    // TTLs were enabled when this message was stored, and so for all later ones.
+                    return None;
+                }
+                self.removals.insert((deadline_ns, seq));
             }
             next = seq + 1;
         }

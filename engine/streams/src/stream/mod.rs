@@ -52,8 +52,8 @@ mod tracing;
 mod waiting;
 
 pub use crate::api::{
-    decode_messages, Address, ApiError, Discard, Effects, OutgoingMessage, RepublishConfig, Retention, Storage,
-    StreamConfig, StreamSetup, TransformConfig, WallClock, CLOCK_STEP_NS,
+    decode_messages, Address, ApiError, ClockCorrection, Discard, Effects, OutgoingMessage, RepublishConfig, Retention,
+    Storage, StreamConfig, StreamSetup, TransformConfig, WallClock, CLOCK_STEP_NS,
 };
 pub use crate::api::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
 pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};

@@ -70,6 +70,7 @@ impl<B: BlockStorage> Stream<B> {
     pub fn state(&mut self) -> StreamState {
         let mut state = stream_state(self.contents.store_mut());
         state.consumer_count = self.visible_consumers();
+        state.clock_lag = self.env.clock().lag_ns;
         if self.contents.was_purged() {
             state.first_seq = self.contents.store().totals().first_seq;
         }

@@ -18,7 +18,7 @@ from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.rpc.peer_rpc import REMOVAL_TIMEOUT_S, PeerRpc
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.schema.info import StreamInfo
@@ -28,11 +28,13 @@ from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.source_validation import check_origins
 from services.jetstream_node.streams.sources import list_sources
+from services.shared.config.units import SECOND
 from services.shared.engine.operations import META
 from services.shared.system.causes import BEING_PURGED
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.plurals import counted
+from services.shared.wire.stored_formats import CUTOFFS_FORMAT
 
 BEGIN_SWAP_S: Final = 2.0
 """How long a replacement waits for the live stream to answer its last publishes. Less than `SWAP_S`."""
@@ -204,16 +206,28 @@ class StreamAssigner:
             async with self.lock.hold(Mode.DELETE):
                 if (current := self._meta.machine.by_group.get(stream.group)) is None:
                     return False
-                await self._meta.commit(entries.DeleteStream(current.account, current.config.name))
+                cutoff_ns = await self._choose_cutoff(current)
+                await self._meta.commit(entries.DeleteStream(current.account, current.config.name, cutoff_ns))
                 self.restoring.discard(stream.group)
             await self._rpc.wait_removed(stream.group, current.hosts)
         return True
 
+    async def _choose_cutoff(self, stream: StreamAssignment) -> int:
+        """Return the time from which a client may know of a deletion that is committed next, or 0 for a standalone node."""
+        if self._meta.machine.store_format < CUTOFFS_FORMAT or len(self._meta.machine.nodes) <= 1:
+            return 0
+        now_ns = await self._meta.read_time_ns()
+        # The response waits for the online hosts, and the others can store messages only if they are a quorum.
+        is_awaited = 2 * self._selector.count_online(stream.hosts) >= len(stream.hosts)
+        return now_ns + int(REMOVAL_TIMEOUT_S * SECOND) if is_awaited else now_ns
+
     async def replace(self, account: Account, replacement: Stream, *, live: Stream | None) -> AssignmentChange:
         """Activate a replacement, and delete the `live` stream. Pass the result to `finish_replace`."""
+        cutoff_ns = 0
         if live is not None:
             await self._begin_swap(account, live)
-        change = await self._meta.commit(entries.ActivateReplacement(account.name, replacement.name))
+            cutoff_ns = await self._choose_cutoff(live.assignment)
+        change = await self._meta.commit(entries.ActivateReplacement(account.name, replacement.name, cutoff_ns))
         if change is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return change

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.process.wall_clock import STEP_MEMORY_NS, WallClock
+from services.shared.process.wall_clock import CORRECTION_NS, STEP_MEMORY_NS, WallClock
 
 SECOND = 10**9
 YEAR = 365 * 86_400 * SECOND
@@ -59,3 +59,29 @@ def test_pause_is_not_a_step() -> None:
     machine = Machine()
     machine.pause_ns = 600 * SECOND
     assert machine.age(START) == 600 * SECOND and not machine.steps
+
+
+def test_witness_corrects_a_clock_that_was_wrong_at_the_start() -> None:
+    machine = Machine(START + YEAR)
+    machine.clock.hear("stream", time_ns=START, is_doubted=False)
+    assert machine.age(START - SECOND) == SECOND and machine.clock.is_disputed_by("stream")
+    machine.offset_ns = START
+    machine.clock.hear("stream", time_ns=START, is_doubted=False)
+    assert not machine.clock.is_disputed_by("stream")
+
+
+def test_doubt_of_a_witness_holds_only_the_stamps_from_before_the_start() -> None:
+    machine = Machine(START + YEAR)
+    machine.clock.hear("stream", time_ns=START + YEAR, is_doubted=True)
+    machine.uptime_ns = 60 * SECOND
+    assert (machine.age(START), machine.age(START + YEAR)) == (0, 60 * SECOND)
+    machine.clock.hear("stream", time_ns=machine.clock.now_ns(), is_doubted=False)
+    assert machine.age(START) == YEAR + 60 * SECOND
+
+
+def test_only_an_early_step_forward_marks_the_stamps_before_it() -> None:
+    for uptime_ns, expected in [(SECOND, range(START, START + SECOND)), (CORRECTION_NS, range(0))]:
+        machine = Machine()
+        machine.offset_ns, machine.uptime_ns = START + YEAR, uptime_ns
+        machine.clock.now_ns()
+        assert machine.clock.early_stamps_ns == expected

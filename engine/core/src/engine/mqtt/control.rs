@@ -22,8 +22,9 @@ impl Engine {
     }
 
     /// Tells the engine the wall-clock time, which message expiry needs, and what it would be without each recent step.
-    pub fn set_wall_clock(&mut self, readings_ms: &[u64], now_ns: u64) {
-        self.mqtt.clock.set(readings_ms, now_ns);
+    /// Messages from before `held_before_ms` do not age.
+    pub fn set_wall_clock(&mut self, readings_ms: &[u64], held_before_ms: u64, now_ns: u64) {
+        self.mqtt.clock.set(readings_ms, held_before_ms, now_ns);
     }
 
     /// Connects an account to its MQTT streams, or changes where they are. Its sessions need this first.

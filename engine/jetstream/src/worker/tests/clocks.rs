@@ -9,7 +9,7 @@ use natsfleet_streams::stream::InboundKind;
 
 use super::{Cluster, GROUP, META};
 use crate::clock::{EARLIEST_NS, POSTPONEMENT_NS};
-use crate::interface::{Placement, StreamEvent};
+use crate::interface::{Operation, Placement, StreamEvent};
 
 const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 86_400 * SECOND;
@@ -37,6 +37,16 @@ impl Cluster {
     fn restart_with_clock(&mut self, node: u32, ahead_ns: i64, placement: &Placement) {
         self.set_clock(node, ahead_ns);
         self.restart(node, placement, CONFIG);
+    }
+
+    /// Cuts the power of a single node for so long.
+    fn reboot(&mut self, downtime_ns: i64, ahead_ns: i64, placement: &Placement) {
+        self.kill(1);
+        self.wall_ns.fetch_add(downtime_ns as u64, Ordering::Relaxed);
+        self.member(1).clock_faults.reboots.fetch_add(1, Ordering::Relaxed);
+        self.restart_with_clock(1, ahead_ns, placement);
+        self.leader(GROUP);
+        self.run_for(300);
     }
 
     /// Lets a long time pass on a single node, and runs what has become due.
@@ -118,6 +128,7 @@ fn peers_vouch_for_the_clock_of_an_unreplicated_stream() {
 fn step_forward_on_a_single_node_postpones_expiry() {
     let (mut cluster, _) = Cluster::settled(1);
     cluster.publish(2, b"");
+    cluster.skip(POSTPONEMENT_NS);
     cluster.set_clock(1, YEAR);
     cluster.publish(1, b"");
     assert!(cluster.clock_problem(1).contains("stepped 31536000 s forward"));
@@ -169,6 +180,100 @@ fn start_with_a_clock_that_is_behind_expires_no_earlier_message() {
         cluster.skip(POSTPONEMENT_NS);
         cluster.publish(1, b"");
         assert_eq!((cluster.messages(1), cluster.stamp_error_s(1)), (4, 0), "{is_unset}");
+    }
+}
+
+#[test]
+fn reboot_with_a_wrong_clock_that_is_corrected_removes_nothing() {
+    for ahead_ns in [YEAR, -YEAR] {
+        let (mut cluster, placement) = Cluster::settled(1);
+        cluster.publish(1, b"");
+        cluster.publish_with("Nats-TTL: 10h");
+        cluster.reboot(3600 * SECOND, ahead_ns, &placement);
+        cluster.publish_with("Nats-TTL: 30m");
+        cluster.skip(POSTPONEMENT_NS - 5 * SECOND);
+        assert!(cluster.clock_problem(1).contains("the last time that the node knew"));
+        cluster.set_clock(1, 0);
+        cluster.skip(POSTPONEMENT_NS);
+        assert_eq!((cluster.messages(1), cluster.clock_problem(1)), (3, String::new()), "{ahead_ns}");
+    }
+}
+
+#[test]
+fn downtime_counts_at_once_if_it_is_short_or_confirmed() {
+    for (downtime_ns, is_synchronized, left) in [(600 * SECOND, false, 0), (DAY, true, 0), (DAY, false, 1)] {
+        let (mut cluster, placement) = Cluster::settled(1);
+        cluster.skip(POSTPONEMENT_NS);
+        cluster.publish_with("Nats-TTL: 60");
+        cluster.member(1).clock_faults.is_synchronized.store(is_synchronized, Ordering::Relaxed);
+        cluster.reboot(downtime_ns, 0, &placement);
+        assert_eq!(cluster.messages(1), left, "{downtime_ns} {is_synchronized}");
+        cluster.skip(POSTPONEMENT_NS);
+        assert_eq!(cluster.messages(1), 0);
+    }
+}
+
+/// The machine has no battery, and its clock continues from the last shutdown.
+#[test]
+fn messages_from_a_clock_that_was_behind_age_from_its_correction() {
+    const HOUR: i64 = 3600 * SECOND;
+    for restarts_in_doubt in [false, true] {
+        let (mut cluster, placement) = Cluster::settled(1);
+        cluster.worker(1).submit(Operation::SetFormat { version: 13 }, 0);
+        cluster.publish(1, b"old");
+        cluster.skip(POSTPONEMENT_NS);
+        cluster.reboot(30 * DAY, -30 * DAY, &placement);
+        cluster.worker(1).submit(Operation::SetFormat { version: 13 }, 0);
+        cluster.publish(1, b"new");
+        cluster.publish_with("Nats-TTL: 1h");
+        cluster.set_clock(1, 0);
+        cluster.run_for(5);
+        if restarts_in_doubt {
+            cluster.restart_with_clock(1, 0, &placement);
+            cluster.leader(GROUP);
+        }
+        cluster.skip(POSTPONEMENT_NS);
+        assert_eq!(cluster.messages(1), 2);
+        cluster.checkpoint(1);
+        cluster.restart_with_clock(1, 0, &placement);
+        cluster.leader(GROUP);
+        for (duration_ns, left) in [(HOUR / 2, 2), (HOUR / 2, 1), (22 * HOUR, 1), (HOUR, 0)] {
+            cluster.skip(duration_ns);
+            assert_eq!(cluster.messages(1), left);
+        }
+    }
+}
+
+#[test]
+fn running_peers_confirm_a_long_downtime() {
+    let (mut cluster, placement) = Cluster::settled(3);
+    cluster.kill(3);
+    cluster.wall_ns.fetch_add(DAY as u64, Ordering::Relaxed);
+    cluster.member(3).clock_faults.reboots.fetch_add(1, Ordering::Relaxed);
+    cluster.restart(3, &placement, CONFIG);
+    cluster.step();
+    assert!(cluster.clock_problem(3).contains("the last time that the node knew"));
+    cluster.wait_for("the confirmation", |cluster| cluster.clock_problem(3).is_empty());
+}
+
+#[test]
+fn unsure_site_uses_the_time_of_its_hub() {
+    // How far the site's clock and the hub's are ahead, and how many messages are left at once and in the end.
+    let cases = [(0, 0, 1, 1), (YEAR, 0, 1, 1), (-YEAR, 0, 2, 1), (0, YEAR, 2, 1), (0, -YEAR, 2, 1)];
+    for (ahead_ns, hub_ahead_ns, at_once, at_last) in cases {
+        let (mut cluster, placement) = Cluster::settled(1);
+        cluster.publish(1, b"");
+        cluster.publish_with("Nats-TTL: 1h");
+        cluster.skip(POSTPONEMENT_NS);
+        cluster.reboot(DAY / 2, ahead_ns, &placement);
+        let time_ns = cluster.true_time_ns() + hub_ahead_ns;
+        cluster.worker(1).submit(Operation::HearHub { time_ns }, 0);
+        cluster.run_for(300);
+        assert_eq!(cluster.messages(1), at_once, "{ahead_ns} {hub_ahead_ns}");
+        cluster.skip(POSTPONEMENT_NS);
+        assert_eq!(cluster.messages(1), at_last, "{ahead_ns} {hub_ahead_ns}");
+        cluster.publish(1, b"");
+        assert_eq!((cluster.stamp_error_s(1), cluster.clock_problem(1).contains("hub")), (0, ahead_ns != 0));
     }
 }
 

@@ -1,0 +1,70 @@
+"""Compares the router's clock with that of the stream which holds an account's sessions.
+
+A router remembers nothing from before its start, so only JetStream can tell it that it has started with a wrong clock.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import trio
+from msgspec import Struct
+
+from services.router.jetstream.client import Response, StoreError
+from services.router.mqtt.client import Client
+from services.router.mqtt.streams import SESSIONS
+from services.router.mqtt.sweeper import Sweeper
+from services.shared.engine.native import MqttEngine
+from services.shared.process.wall_clock import WALL_CLOCK
+from services.shared.wire.times import parse_rfc3339_ns
+
+INTERVAL_S: Final = 10.0
+
+
+class _State(Struct):
+    clock_lag: int = 0
+
+
+class _StreamTime(Response, kw_only=True):
+    ts: str
+    state: _State
+
+
+def share_wall_clock(engine: MqttEngine) -> None:
+    """Tell the engine the times by which queued messages expire."""
+    readings_ms = [max(each, 0) // 1_000_000 for each in WALL_CLOCK.readings_ns()]
+    engine.set_wall_clock(readings_ms, WALL_CLOCK.held_before_ns // 1_000_000)
+
+
+class ClockCheck:
+    """Makes one account's session stream a witness of the router's clock."""
+
+    def __init__(self, engine: MqttEngine, client: Client, sweeper: Sweeper, *, account: str) -> None:
+        self._engine = engine
+        self._client = client
+        self._sweeper = sweeper
+        self._account = account
+
+    async def compare(self) -> None:
+        """Call this before a session is aged. Raise StoreError if the stream does not answer."""
+        info = await self._client.api(f"STREAM.INFO.{SESSIONS}", None, _StreamTime)
+        try:
+            time_ns = parse_rfc3339_ns(info.ts)
+        except ValueError as error:
+            raise StoreError(f"stream {SESSIONS} reports an invalid time: {error}") from None
+        WALL_CLOCK.hear(self._account, time_ns=time_ns, is_doubted=info.state.clock_lag != 0)
+        share_wall_clock(self._engine)
+
+    async def follow(self) -> None:
+        """Compare again while the clocks disagree, and have the sweeper follow the changes, until cancelled."""
+        swept = (0, range(0))
+        while True:
+            await trio.sleep(INTERVAL_S)
+            if WALL_CLOCK.is_disputed_by(self._account):
+                with suppress(StoreError):  # the sweeper reports an unavailable stream
+                    await self.compare()
+            current = (WALL_CLOCK.held_before_ns, WALL_CLOCK.early_stamps_ns)
+            if current != swept:
+                swept = current
+                self._sweeper.read_again()
