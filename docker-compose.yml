@@ -33,7 +33,7 @@ services:
     extends: {file: "deploy/compose/ports${NATS_TOKEN:+-token}.yml", service: n3}
     depends_on: {init: {condition: service_completed_successfully}}
 
-  # Runs a command beside n1: docker compose run --rm --no-deps tools backup /backups/nats --all-accounts --local
+  # Runs a command beside n1: docker compose run --rm --no-deps tools backup /backups/nats --all-accounts --local --verify
   tools:
     profiles: [tools]
     extends: {file: deploy/compose/nodes.yml, service: container}

@@ -244,7 +244,7 @@ extraResources:
       {{- end }}
       {{- $_ := required "natsfleet.backup.secretName must name the secret with the passphrase" .secretName }}
       {{- $flags := printf "%s --passphrase-file /var/run/backup/passphrase" (squote $location) }}
-      {{- $script := printf "natsfleet backup %s --local --all-accounts" $flags }}
+      {{- $script := printf "natsfleet backup %s --local --all-accounts --verify" $flags }}
       {{- with .prune }}
       {{- $script = printf "%s\nnatsfleet backup prune %s %s" $script $flags (toStrings . | join " ") }}
       {{- end }}

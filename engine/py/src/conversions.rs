@@ -370,6 +370,11 @@ impl ToPy for queries::BlockingKey {
         Self { key, stream_seq, deliveries, waiting } => instance!(py, queries.BlockingKey(key, stream_seq, deliveries, waiting)),
     } }
 }
+impl ToPy for queries::CapturedStream {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { config, view, source_seqs, dead_letters } => instance!(py, queries.CapturedStream(config, view, source_seqs, dead_letters)),
+    } }
+}
 impl ToPy for queries::Concern {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self::Stalled => "stalled".to_py(py),
@@ -411,6 +416,14 @@ impl ToPy for queries::DeadLetterBacklog {
 impl FromPy for queries::InfoRequest {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { deleted_details, subjects_filter, offset, at_once })) }
 }
+impl ToPy for queries::LetterBackup {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { id, target, seq, consumer, deliveries, reason, detail, subject, time_ns, has_copy, headers, payload } => instance!(py, queries.LetterBackup(id, target, seq, consumer, deliveries, reason, detail, subject, time_ns, has_copy, headers, payload)),
+    } }
+}
+impl FromPy for queries::LetterBackup {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { id, target, seq, consumer, deliveries, reason, detail, subject, time_ns, has_copy, headers, payload })) }
+}
 impl ToPy for queries::LimitUse {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { limit, used, max } => instance!(py, queries.LimitUse(limit, used, max)),
@@ -435,7 +448,9 @@ impl FromPy for queries::Query {
         "Consumers" => fields!(value, Self::Consumers { names, at_once }),
         "ConsumerDefinitions" => fields!(value, Self::ConsumerDefinitions { after, limit }),
         "ConsumerStates" => fields!(value, Self::ConsumerStates { after, limit }),
-        "Sequences" => fields!(value, Self::Sequences { first, last, limit }),
+        "Sequences" => fields!(value, Self::Sequences { first, last, limit, capture }),
+        "Capture" => fields!(value, Self::Capture { id, with_consumers, subjects_filter }),
+        "CapturedConsumers" => fields!(value, Self::CapturedConsumers { capture, limit }),
         "Sources" => fields!(value, Self::Sources { like }),
         other => return Err(unknown_variant("Query", other)),
     }) }
@@ -450,6 +465,8 @@ impl ToPy for queries::QueryReply {
         Self::ConsumerDefinitions(value) => value.to_py(py),
         Self::ConsumerStates(value) => value.to_py(py),
         Self::Sequences(value) => value.to_py(py),
+        Self::Capture(value) => value.to_py(py),
+        Self::CapturedConsumers(value) => value.to_py(py),
         Self::Sources(value) => value.to_py(py),
     } }
 }
@@ -511,7 +528,7 @@ impl FromPy for commands::Command {
         "Pause" => fields!(value, Self::Pause { name, pause_until }),
         "Reset" => fields!(value, Self::Reset { name, seq }),
         "SetState" => fields!(value, Self::SetState { name, state }),
-        "EndBatch" => fields!(value, Self::EndBatch { remove, sources }),
+        "EndBatch" => fields!(value, Self::EndBatch { remove, sources, dead_letters }),
         "Unpin" => fields!(value, Self::Unpin { name, group }),
         "EndPulls" => fields!(value, Self::EndPulls {  }),
         "EndInheritedPulls" => fields!(value, Self::EndInheritedPulls {  }),
@@ -599,7 +616,8 @@ impl FromPy for operations::Operation {
         "RemoveStream" => fields!(value, Self::RemoveStream { group }),
         "Quarantine" => fields!(value, Self::Quarantine { group, reason }),
         "LastMessageTime" => fields!(value, Self::LastMessageTime { group }),
-        "Archive" => fields!(value, Self::Archive { group, first, last, bytes }),
+        "Archive" => fields!(value, Self::Archive { group, first, last, bytes, capture, passed_seq }),
+        "ReleaseCapture" => fields!(value, Self::ReleaseCapture { group, id }),
         "Restore" => fields!(value, Self::Restore { group, entries, is_granted }),
         "Assign" => fields!(value, Self::Assign { group, nodes }),
         "SetRemoved" => fields!(value, Self::SetRemoved { nodes }),

@@ -65,10 +65,10 @@ pub mod events {
 /// Reads of a stream's local replica, and their results.
 pub mod queries {
     pub use natsfleet_streams::api::{
-        ApiError, BlockingKey, Concern, ConsumerBackup, ConsumerDefinition, ConsumerLosses, ConsumerTrend,
-        ConsumerView, DeadLetterBacklog, InfoRequest, LimitUse, LostMessages, PriorityGroupState, Query, QueryReply,
-        RefusedPublishes, SequenceInfo, SourceView, StoredMessage, StreamState, StreamSurvey, StreamView, StuckLetters,
-        WaitingConsumer,
+        ApiError, BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerLosses,
+        ConsumerTrend, ConsumerView, DeadLetterBacklog, InfoRequest, LetterBackup, LimitUse, LostMessages,
+        PriorityGroupState, Query, QueryReply, RefusedPublishes, SequenceInfo, SourceView, StoredMessage, StreamState,
+        StreamSurvey, StreamView, StuckLetters, WaitingConsumer,
     };
 }
 

@@ -123,6 +123,8 @@ impl Rule {
     pub const RESETS_SKIP_OLD_REVISIONS: Self = Self { since: 13 };
     /// The messages that a clock stamped while it was behind age from its correction.
     pub const CORRECTED_AGES: Self = Self { since: 13 };
+    /// A restore adds a backup's waiting dead letters to the outbox, and their messages are not delivered again.
+    pub const RESTORED_DEAD_LETTERS: Self = Self { since: 13 };
 
     /// Each message has a later timestamp than the one before it, unless the clock was set back.
     pub const DISTINCT_TIMESTAMPS: Self = Self { since: 12 };

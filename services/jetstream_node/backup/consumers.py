@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
 import msgspec
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from services.jetstream_node.backup.adaptation import adapt_consumers
 from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
 from services.jetstream_node.schema.decoding import decode_consumer_config
-from services.jetstream_node.schema.errors import invalid_json
+from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.shared.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry
 from services.shared.backup.consumers import (
     ConsumerState,
@@ -20,13 +20,15 @@ from services.shared.backup.consumers import (
     SplitConsumer,
     iter_parts,
 )
+from services.shared.backup.reader import ENTRY_BYTES_MAX
 from services.shared.engine import commands
 from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson
-from services.shared.engine.queries import ConsumerBackup, StreamState
+from services.shared.engine.queries import ConsumerBackup, LetterBackup, StreamState
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.json_text import encode_json
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_json, merge_objects
 
 
 class CreateStep(msgspec.Struct, frozen=True, tag="create_consumer"):
@@ -50,7 +52,17 @@ class PositionStep(msgspec.Struct, frozen=True, tag="set_state"):
         return commands.SetState(self.name, ConsumerStateJson(encode_json(self.state)))
 
 
-RestoreStep: TypeAlias = CreateStep | PositionStep
+class LettersStep(msgspec.Struct, frozen=True, tag="add_dead_letters"):
+    """Adds waiting dead letters. Only the nodes of a cluster that has stored format 13 know this step."""
+
+    letters: list[JsonObject]
+    """Each is a `LetterBackup`."""
+
+    def to_command(self) -> commands.Command[object]:
+        return commands.EndBatch(dead_letters=msgspec.convert(self.letters, list[LetterBackup]))
+
+
+RestoreStep: TypeAlias = CreateStep | PositionStep | LettersStep
 RestorePhase: TypeAlias = Iterable[Iterable[RestoreStep]]
 """Series of steps. Each series runs in order, and different ones may run at the same time."""
 
@@ -69,10 +81,17 @@ def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, bytes]:
     }
 
 
-def encode_archive_head(state: StreamState, saved: Mapping[str, bytes]) -> bytes:
-    """Encode the entries that precede the messages."""
+def encode_archive_head(state: StreamState, saved: Mapping[str, bytes], letters: Sequence[LetterBackup] = ()) -> bytes:
+    """Encode the entries that precede the messages. The letters join the state, where other servers ignore them."""
     heads = [encode_entry(CONSUMERS + name, consumer) for name, consumer in saved.items()]
-    return b"".join([MAGIC, encode_entry(STATE, encode_json(replace(state, consumer_count=len(heads)))), *heads])
+    encoded = encode_json(replace(state, consumer_count=len(heads)))
+    if letters:
+        encoded = merge_objects(encoded, msgspec.json.encode({"dead_letters": letters}))
+    entry = encode_entry(STATE, encoded)
+    if len(entry) > ENTRY_BYTES_MAX:
+        cause = "the waiting dead letters are too large for an archive; use `natsfleet backup`"
+        raise ApiError(ErrorCode.SNAPSHOT_FAILED, f"snapshot failed: {cause}")
+    return b"".join([MAGIC, entry, *heads])
 
 
 def add_saved_consumers(head: bytes, saved: Mapping[str, bytes]) -> bytes:

@@ -8,8 +8,9 @@ from typing import IO, Final
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
-from services.jetstream_node.backup.consumer_reader import read_saved_consumers
+from services.jetstream_node.backup.captures import Capture
 from services.jetstream_node.backup.consumers import encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.schema.errors import ApiError, as_api_error
@@ -22,11 +23,11 @@ from services.jetstream_node.transport.requester import NUID_CHARS, generate_tok
 from services.jetstream_node.transport.tags import BACKUP_TAG
 from services.shared.backup.archive import END, encode_entry
 from services.shared.backup.consumers import SavedConsumer, SplitConsumer
+from services.shared.backup.letters import estimate_size
 from services.shared.backup.reader import Backup, StreamBounds, open_backup, split_batches
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Subscription
 from services.shared.engine.native import S2Session
-from services.shared.engine.operations import Archive
 from services.shared.engine.queries import StreamState
 from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
@@ -45,6 +46,36 @@ GATEWAY_DELAY_S: Final = 0.5
 CHUNK_BYTES: Final = 1 << 20
 _ACK_PREFIX: Final = "$JS.SNAPSHOT.ACK"
 _RESTORE_PREFIX: Final = "$JS.SNAPSHOT.RESTORE"
+
+
+def describe_state(capture: Capture) -> StreamState:
+    """Return the state that a snapshot reports."""
+    return replace(capture.stream.view.state, subjects=None)
+
+
+async def _generate_archive(capture: Capture) -> AsyncIterator[bytes]:
+    """Yield the compressed archive incrementally."""
+    compressor, state = S2Session("s2_fast"), describe_state(capture)
+    saved = await capture.take_consumers()
+    head = await trio.to_thread.run_sync(encode_archive_head, state, saved, capture.stream.dead_letters)
+    for start in range(0, len(head), CHUNK_BYTES):
+        yield compressor.compress(head[start : start + CHUNK_BYTES])
+        await trio.lowlevel.checkpoint()
+    next_seq = state.first_seq
+    while next_seq and state.messages:
+        chunk = await capture.read(next_seq, CHUNK_BYTES)
+        next_seq = chunk.next_seq
+        yield compressor.compress(chunk.data)
+    capture.release()
+    yield compressor.compress(END)
+
+
+async def _receive_acks(acks: trio.MemoryReceiveChannel[Delivery], unacked: set[bytes], *, left: int) -> None:
+    """Remove the subjects of acks from `unacked` until only so many are `left`. Raise TooSlowError if none comes."""
+    while (count := len(unacked)) > left:
+        with trio.fail_after(TIMEOUT_S):
+            while len(unacked) == count:
+                unacked.discard((await acks.receive()).subject)
 
 
 class BackupTransfers:
@@ -94,23 +125,21 @@ class BackupTransfers:
         self,
         account: Account,
         stream: Stream,
-        state: StreamState,
+        capture: Capture,
         *,
         client: ClientInfo,
         deliver: str,
         chunk_bytes: int,
         window_bytes: int,
-        consumers: bool,
     ) -> None:
-        """Start sending a backup of the stream's current contents."""
+        """Start sending a capture of the stream, and release it afterwards."""
+        state = describe_state(capture)
         self._publisher.advise(account.number, backup_event("SNAPSHOT_CREATE", client, stream.name, state=state))
 
         async def run_transfer() -> None:
             started_at = rfc3339(time.time_ns())
             await self._wait_for_receiver(account.number, deliver)
-            failure = await self._send(
-                account.number, stream, state, deliver.encode(), chunk_bytes, window_bytes, consumers
-            )
+            failure = await self._send(account.number, stream, capture, deliver.encode(), chunk_bytes, window_bytes)
             details = {"start": started_at, "end": rfc3339(time.time_ns()), **({"error": failure} if failure else {})}
             self._publisher.advise(account.number, backup_event("SNAPSHOT_COMPLETE", client, stream.name, **details))
 
@@ -126,34 +155,27 @@ class BackupTransfers:
             await self._interest.wait_for_subscriber(account, deliver)
 
     async def _send(
-        self,
-        account: int,
-        stream: Stream,
-        state: StreamState,
-        deliver: bytes,
-        chunk_bytes: int,
-        window_bytes: int,
-        consumers: bool,
+        self, account: int, stream: Stream, capture: Capture, deliver: bytes, chunk_bytes: int, window_bytes: int
     ) -> str:
         """Send the archive with flow control, and an empty message as its end. Return the error, if any."""
-        token, unacked, chunk_index = generate_token(NUID_CHARS), 0, 0
+        token, chunk_index = generate_token(NUID_CHARS), 0
         subscriptions = [Subscription(account, f"{_ACK_PREFIX}.{stream.name}.{token}.>", BACKUP_TAG)]
         sender, acks = trio.open_memory_channel[Delivery](float("inf"))
         self._active[token] = sender
         self._store.subscribe(subscriptions)
-        buffer = bytearray()
+        buffer, unacked = bytearray(), set[bytes]()
         try:
-            async for data in self._generate_archive(stream, state, consumers=consumers):
+            async for data in _generate_archive(capture):
                 buffer += data
                 while len(buffer) >= chunk_bytes:
-                    while unacked >= max(window_bytes // chunk_bytes, 1):
-                        with trio.fail_after(TIMEOUT_S):
-                            await acks.receive()
-                        unacked -= 1
-                    chunk_index, unacked = chunk_index + 1, unacked + 1
+                    await _receive_acks(acks, unacked, left=max(window_bytes // chunk_bytes, 1) - 1)
+                    chunk_index += 1
                     reply = f"{_ACK_PREFIX}.{stream.name}.{token}.{chunk_bytes}.{chunk_index}".encode()
+                    unacked.add(reply)
                     self._publisher.publish(account, deliver, bytes(buffer[:chunk_bytes]), reply=reply)
                     del buffer[:chunk_bytes]
+            # A link that breaks loses chunks, and clients do not look for gaps.
+            await _receive_acks(acks, unacked, left=0)
             if buffer:
                 self._publisher.publish(account, deliver, bytes(buffer))
             self._publisher.publish(account, deliver, headers=b"NATS/1.0 204\r\n\r\n" if chunk_index else b"")
@@ -166,23 +188,9 @@ class BackupTransfers:
             self._publisher.publish(account, deliver, headers=encode_headers({}, status=escape(f"500 {error}")))
             return str(error)
         finally:
+            capture.release()
             del self._active[token]
             self._store.unsubscribe(subscriptions)
-
-    async def _generate_archive(self, stream: Stream, state: StreamState, *, consumers: bool) -> AsyncIterator[bytes]:
-        """Yield the compressed archive incrementally."""
-        compressor = S2Session("s2_fast")
-        saved = await read_saved_consumers(self._store, stream.group) if consumers else {}
-        head = await trio.to_thread.run_sync(encode_archive_head, state, saved)
-        for start in range(0, len(head), CHUNK_BYTES):
-            yield compressor.compress(head[start : start + CHUNK_BYTES])
-            await trio.lowlevel.checkpoint()
-        next_seq = state.first_seq
-        while next_seq and state.messages:
-            chunk = await self._store.operate(Archive(stream.group, next_seq, state.last_seq, CHUNK_BYTES))
-            next_seq = chunk.next_seq
-            yield compressor.compress(chunk.data)
-        yield compressor.compress(END)
 
     # Restore.
 
@@ -266,6 +274,8 @@ class BackupTransfers:
             bounds = msgspec.convert(state or {}, StreamBounds)
             backup = await trio.to_thread.run_sync(lambda: open_backup(spool, bounds, may_split=True))
             await for_each_batch(list(backup.consumers.values()), self._check_sizes)
+            for letter in backup.dead_letters:
+                check_batch_size(estimate_size(letter), max_payload=self._max_payload)
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload())

@@ -165,7 +165,8 @@ def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
     directory = target / _file_name(owner) / _file_name(info.config.name)
     directory.mkdir(parents=True, mode=0o700)
     with (directory / "stream.tar.s2").open("wb") as archive:
-        archive.write(compressor.compress(encode_archive_head(info.state, encode_saved_consumers(store.consumers()))))
+        head = encode_archive_head(info.state, encode_saved_consumers(store.consumers()), store.dead_letters())
+        archive.write(compressor.compress(head))
         archive.writelines(map(compressor.compress, _read(store)))
         archive.write(compressor.compress(END))
     # Written last: an interrupted export cannot be restored by mistake.

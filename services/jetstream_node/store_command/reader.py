@@ -123,6 +123,10 @@ class StoreReader:
         """Return the consumers of the open replica."""
         return self._query(queries.ConsumerStates())
 
+    def dead_letters(self) -> list[queries.LetterBackup]:
+        """Return the waiting dead letters of the open replica."""
+        return self._query(queries.Capture(id=1, with_consumers=True)).dead_letters
+
     def _query(self, query: queries.Query[T]) -> T:
         return cast("T", self._store.query(query))
 

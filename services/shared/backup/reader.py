@@ -17,6 +17,7 @@ from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, read_en
 from services.shared.backup.consumers import SavedConsumer, decode_saved_consumer, decode_state_file
 from services.shared.engine.archives import Summary
 from services.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
+from services.shared.engine.queries import LetterBackup
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import Sequence
 from services.shared.wire.untrusted_json import decode_json
@@ -37,6 +38,10 @@ class StreamBounds(msgspec.Struct, frozen=True):
     last_seq: Sequence = 0
 
 
+class _SavedState(StreamBounds, frozen=True):
+    dead_letters: list[LetterBackup] = []
+
+
 class Batch(NamedTuple):
     """Complete messages, in archive encoding."""
 
@@ -50,6 +55,7 @@ class Backup(NamedTuple):
     bounds: StreamBounds
     consumers: dict[str, SavedConsumer]
     data: Iterator[bytes]
+    dead_letters: list[LetterBackup]
 
 
 class _TarMember(NamedTuple):
@@ -88,15 +94,17 @@ def open_backup(file: IO[bytes], bounds: StreamBounds, *, may_split: bool = Fals
     if plain.read(len(MAGIC)) != MAGIC:
         return _open_tar(file, bounds, may_split=may_split)
     chunks, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
+    letters = list[LetterBackup]()
     for chunk in chunks:
         buffer += chunk
         while (entry := read_entry(buffer, allows_partial=True)) is not None:
             if entry.seq or not entry.name:
-                return Backup(bounds, consumers, chain([bytes(buffer)], chunks))
+                return Backup(bounds, consumers, chain([bytes(buffer)], chunks), letters)
             _check_entry_size(entry.size)
             payload = _complete_payload(entry.payload, plain, missing_bytes=entry.size - len(buffer))
             if entry.name == STATE:
-                bounds = decode_json(payload, StreamBounds)
+                state = decode_json(payload, _SavedState, bytes_max=ENTRY_BYTES_MAX)
+                bounds, letters = StreamBounds(state.first_seq, state.last_seq), state.dead_letters
             elif entry.name.startswith(CONSUMERS):
                 consumers[entry.name.removeprefix(CONSUMERS)] = decode_saved_consumer(payload, may_split=may_split)
             else:
@@ -179,9 +187,8 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds, *, may_split: bool) -> Back
         consumers = {
             name: decode_saved_consumer(msgspec.json.encode(saved), may_split=True) for name, saved in consumers.items()
         }
-    return Backup(
-        StreamBounds(bounds.first_seq, max(bounds.last_seq, store.last_seq())), consumers, chain(blocks, [END])
-    )
+    bounds = StreamBounds(bounds.first_seq, max(bounds.last_seq, store.last_seq()))
+    return Backup(bounds, consumers, chain(blocks, [END]), dead_letters=[])
 
 
 def _tar_members(file: IO[bytes]) -> Iterator[_TarMember]:

@@ -11,6 +11,7 @@ from urllib.parse import quote as escape
 import msgspec
 
 from services.shared.backup.consumers import ConsumerState, Part
+from services.shared.engine.queries import LetterBackup
 
 ENDPOINT: Final = "ACCOUNT.BACKUP"
 """The system account lists other accounts here, and sends its requests for them below it."""
@@ -20,6 +21,17 @@ HEADROOM_BYTES: Final = 8 << 20
 """How far an `ImportBatch` may exceed `max_payload`."""
 
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
+View: TypeAlias = Literal[
+    "state",
+    "consumers",
+    "messages",
+    "checksum",
+    "sequences",
+    "capture",
+    "captured_messages",
+    "captured_sequences",
+    "release",
+]
 
 
 class BackupAccounts(msgspec.Struct, frozen=True):
@@ -38,9 +50,14 @@ class ExportRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     gives archive entries, and `sequences` an encoded `SequenceSet`, both from the start of `first` to `last`.
     `checksum` reads such entries too, but gives only their CRC-32 as a decimal number, continued from `crc`. A request
     with the `token` of a `Piece` fetches that response from `offset` on.
+
+    Those views read the stream as it is at each request. `capture` is like `consumers`, which it omits unless
+    `with_consumers` is set, and also gives the ID of a capture. With that ID as `capture`, `captured_messages` and
+    `captured_sequences` read the stream as it was then, until `release`. The capture may give up the messages before
+    `passed_seq`. These reads have their own names because release 1.2.0 would ignore the ID.
     """
 
-    view: Literal["state", "consumers", "messages", "checksum", "sequences"]
+    view: View
     created: str = ""
     first: _Number = 0
     last: _Number = SEQUENCE_MAX
@@ -48,6 +65,9 @@ class ExportRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     token: _Number = 0
     offset: _Number = 0
     crc: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    with_consumers: bool = False
+    capture: _Number = 0
+    passed_seq: _Number = 0
 
 
 class Piece(msgspec.Struct, frozen=True):
@@ -78,6 +98,7 @@ class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """Applied in the order of its fields. `entries` are messages in archive encoding. They are refused unless the
     stream has reached `after_seq`, so a batch can be sent before the previous one is confirmed.
 
+    `dead_letters` need stored format 13, and must come before the positions of their consumers.
     `definitions` has the JSON configurations of consumers, which replace those of the same names. With a `part`, each
     position in `consumers` is that part of a large one. `sources` has origin sequences by a source's index. They advance
     the positions that the messages have set. If a stream that never had a message `was_purged`, it reports sequence 1 as
@@ -86,6 +107,7 @@ class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
 
     entries: bytes = b""
     remove: list[RemovedRange] = []
+    dead_letters: list[LetterBackup] = []
     definitions: dict[str, bytes] = {}
     consumers: dict[str, ConsumerState] = {}
     part: Part = ""

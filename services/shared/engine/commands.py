@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 from msgspec import Struct
 
 from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson, StreamConfigJson
-from services.shared.engine.queries import ConsumerView
+from services.shared.engine.queries import ConsumerView, LetterBackup
 
 Result_co = TypeVar("Result_co", covariant=True)
 
@@ -110,10 +110,12 @@ class SourcePosition(Struct, frozen=True):
 
 
 class EndBatch(Command[LoadResult], frozen=True):
-    """Finishes a restored or imported batch: removes sequences and advances sources."""
+    """Finishes a restored or imported batch: removes sequences, advances sources and adds dead letters."""
 
     remove: Sequence[SequenceRange] = ()
     sources: Sequence[SourcePosition] = ()
+    dead_letters: Sequence[LetterBackup] = ()
+    """They join the waiting dead letters, and must precede the positions of their consumers. Needs format 13."""
 
 
 class Unpin(Command[None], frozen=True):

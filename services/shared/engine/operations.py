@@ -201,6 +201,17 @@ class Archive(Operation[ArchiveChunk], frozen=True):
     first: int
     last: int
     bytes: int
+    capture: int | None
+    """The capture to read in place of the present messages."""
+    passed_seq: int
+    """The capture may give up its messages before this sequence."""
+
+
+class ReleaseCapture(Operation[None], frozen=True):
+    """Frees what a capture holds, if the stream has it."""
+
+    group: int
+    id: int
 
 
 class Restore(Operation[int], frozen=True):

@@ -32,6 +32,80 @@ class BlockingKey(Struct, frozen=True):
     waiting: int
 
 
+class LostMessages(Struct, frozen=True):
+    """The messages that no replica could read, and their size."""
+
+    msgs: list[int]
+    bytes: int
+
+
+class StreamState(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The `state` of stream info."""
+
+    messages: int
+    bytes: int
+    first_seq: int
+    first_ts: str
+    last_seq: int
+    last_ts: str
+    num_subjects: int = 0
+    num_deleted: int = 0
+    deleted: Raw | None = None
+    lost: LostMessages | None = None
+    subjects: Raw | None = None
+    consumer_count: int
+    clock_lag: int = 0
+    """While the leader doubts its clock, messages age by a time that is this many nanoseconds earlier."""
+
+
+class DeadLetterBacklog(Struct, frozen=True, omit_defaults=True):
+    """The dead letters that wait for one `stream`."""
+
+    stream: str
+    pending: int
+    error: str = ""
+    """Why they are stuck, if they are."""
+
+
+class StreamView(Struct, frozen=True, omit_defaults=True):
+    """A stream's state, and the paging of its subject counts."""
+
+    state: StreamState
+    total: int
+    offset: int
+    limit: int
+    dead_letters: list[DeadLetterBacklog] = field(default_factory=list)
+
+
+class LetterBackup(Struct, frozen=True):
+    """A dead letter that waits for its `target`. Backups store these fields (`docs/formats.md#backups`)."""
+
+    id: int
+    """The IDs of one target's letters ascend."""
+    target: str
+    seq: int
+    consumer: str
+    deliveries: int
+    reason: str
+    detail: str
+    subject: bytes
+    time_ns: int
+    has_copy: bool
+    """Without a copy, the letter has the content of the message `seq`, if that exists."""
+    headers: bytes
+    payload: bytes
+
+
+class CapturedStream(Struct, frozen=True):
+    """A stream at one position of its log, without its messages and consumers."""
+
+    config: StreamConfigJson
+    view: StreamView
+    source_seqs: list[int]
+    """The last origin sequence of the mirror or of each source, in the order of the configuration."""
+    dead_letters: list[LetterBackup]
+
+
 Concern: TypeAlias = Literal["stalled", "near_retention", "behind", "redelivering"]
 """What is wrong with a consumer.
 
@@ -113,15 +187,6 @@ class PriorityGroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     pinned_ts: str
 
 
-class DeadLetterBacklog(Struct, frozen=True, omit_defaults=True):
-    """The dead letters that wait for one `stream`."""
-
-    stream: str
-    pending: int
-    error: str = ""
-    """Why they are stuck, if they are."""
-
-
 class ConsumerView(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The state of a consumer."""
 
@@ -160,42 +225,6 @@ Result_co = TypeVar("Result_co", covariant=True)
 
 class Query(Struct, Generic[Result_co], frozen=True):
     """A read of a stream's local replica."""
-
-
-class LostMessages(Struct, frozen=True):
-    """The messages that no replica could read, and their size."""
-
-    msgs: list[int]
-    bytes: int
-
-
-class StreamState(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The `state` of stream info."""
-
-    messages: int
-    bytes: int
-    first_seq: int
-    first_ts: str
-    last_seq: int
-    last_ts: str
-    num_subjects: int = 0
-    num_deleted: int = 0
-    deleted: Raw | None = None
-    lost: LostMessages | None = None
-    subjects: Raw | None = None
-    consumer_count: int
-    clock_lag: int = 0
-    """While the leader doubts its clock, messages age by a time that is this many nanoseconds earlier."""
-
-
-class StreamView(Struct, frozen=True, omit_defaults=True):
-    """A stream's state, and the paging of its subject counts."""
-
-    state: StreamState
-    total: int
-    offset: int
-    limit: int
-    dead_letters: list[DeadLetterBacklog] = field(default_factory=list)
 
 
 class InfoRequest(Query[StreamView], frozen=True):
@@ -266,6 +295,27 @@ class Sequences(Query[bytes], frozen=True):
 
     first: int
     last: int
+    limit: int
+    capture: int | None = None
+    """The capture to read in place of the present messages."""
+
+
+class Capture(Query[CapturedStream], frozen=True):
+    """Captures the stream at its present position, under a new `id`. The capture keeps the messages readable until it is
+    released, and fails sooner than keep too much. See `docs/design/operations.md#captures`.
+    """
+
+    id: int
+    with_consumers: bool
+    """Whether to include the consumers and their waiting dead letters."""
+    subjects_filter: str = ""
+    """As in `InfoRequest`."""
+
+
+class CapturedConsumers(Query[list[ConsumerBackup]], frozen=True):
+    """Takes up to `limit` further consumers of a capture, in name order. They come before its messages."""
+
+    capture: int
     limit: int
 
 

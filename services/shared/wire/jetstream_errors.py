@@ -72,6 +72,7 @@ class ErrorCode(IntEnum):
     STREAM_NOT_FOUND = (10059, 404, "stream not found")
     WRONG_EXPECTED_STREAM = (10060, 400, "expected stream does not match")
     RESTORE_FAILED = (10062, 500, "")
+    SNAPSHOT_FAILED = (10064, 500, "")
     SUBJECTS_OVERLAP = (10065, 400, "subjects overlap with an existing stream")
     STREAM_UPDATE_FAILED = (10069, 500, "")
     WRONG_LAST_MSG_ID = (10070, 400, "")

@@ -70,6 +70,11 @@ def build_parser() -> argparse.ArgumentParser:
     )
     add_scope_options(parser)
     parser.add_argument("--full", action="store_true", help="copy everything again, and share nothing with other runs")
+    parser.add_argument(
+        "--verify",
+        action="store_true",
+        help="read all of the run's data from the storage before the run counts, and copy damaged streams again",
+    )
     add_connection_options(parser, as_system_user=True)
     return parser
 
@@ -82,7 +87,7 @@ async def _back_up(options: argparse.Namespace) -> BackupResult:
         with Lock(storage, command="backup").hold() as lock:
             initialize(storage, passphrase)
             backup = Backup(deployment, Repository(storage, passphrase), lock, scope=scope, is_full=options.full)
-            return await backup.run(with_jwts=not options.no_jwts)
+            return await backup.run(with_jwts=not options.no_jwts, verifies=options.verify)
 
 
 def _resolve_scope(options: argparse.Namespace, deployment: Deployment) -> Scope:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final, TypedDict
 
 import trio
@@ -25,8 +26,9 @@ from services.tools.backup.manifest import Chunk, Run, Scope, StreamBackup, Stre
 from services.tools.backup.planning import find_origins, order_streams
 from services.tools.backup.repository import Repository
 from services.tools.backup.stream_copy import StreamCopy
+from services.tools.backup.upkeep import ChunkChecker
 from services.tools.command import progress
-from services.tools.tasks import open_tasks
+from services.tools.tasks import compute, open_tasks
 
 STREAMS_AT_ONCE: Final = 4
 RESTARTS_MAX: Final = 3
@@ -103,10 +105,16 @@ class Backup:
             return self._select_intact(checkpoint)
         return {} if run.is_full else self._select_intact(self._previous)
 
-    async def run(self, *, with_jwts: bool) -> BackupResult:
-        """Make the run. If some streams cannot be read, keep the others and raise CommandError."""
+    async def run(self, *, with_jwts: bool, verifies: bool) -> BackupResult:
+        """Make the run. If some streams cannot be read, keep the others and raise CommandError.
+
+        A run that `verifies` reads each of its chunks from the storage, the earlier ones first.
+        """
         jwts = await self._fetch_jwts() if with_jwts and self._deployment.is_system else {}
-        await self._list_streams(self._find_bases(), known=jwts)
+        bases, checker = self._find_bases(), ChunkChecker(self._repository)
+        if verifies:
+            await self._drop_damaged_bases(bases, checker)
+        await self._list_streams(bases, known=jwts)
         await self._for_each(list(self._copies), self._begin)
         size = format_size(self._expected_bytes)
         progress(
@@ -118,13 +126,29 @@ class Backup:
             for group in order_streams(streams):
                 await self._for_each(group, StreamCopy.finish)
             await self._for_each(set[StreamKey]().union(*find_origins(streams).values()), StreamCopy.reserve_sequences)
+        if verifies:
+            await self._fail_damaged_copies(checker)
         result = self._commit(jwts)
+        if verifies:
+            self._repository.read_run(self._run.number)
         await self._report_success()
         if failures := result["failures"]:
             unread = counted(len(failures), "stream or account", "streams or accounts")
             text = f"{unread} could not be read; any previous copy is kept"
             raise CommandError(f"{text}: {failures[0]}", result=result)
         return result
+
+    async def _drop_damaged_bases(self, bases: dict[StreamKey, StreamBackup], checker: ChunkChecker) -> None:
+        damaged = await compute(partial(checker.find_damaged, list(bases.values()), label="earlier copies verified"))
+        for key, problems in damaged.items():
+            progress(f"  warning: {key} is copied in full, because {problems[0]}")
+            del bases[key]
+
+    async def _fail_damaged_copies(self, checker: ChunkChecker) -> None:
+        damaged = await compute(partial(checker.find_damaged, self._describe(), label="verified"))
+        for key, problems in damaged.items():
+            del self._copies[key]
+            self._fail(key, ApiError(f"its new copy cannot be read back: {problems[0]}", ErrorCode.BAD_REQUEST))
 
     async def _report_success(self) -> None:
         accounts = {key.account for key in self._copies} - {key.account for key in self._failures}

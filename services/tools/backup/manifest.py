@@ -9,6 +9,7 @@ import msgspec
 
 from services.shared.backup.consumers import SavedConsumer
 from services.shared.engine.native import SequenceSet
+from services.shared.engine.queries import LetterBackup
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.quote import quote
 
@@ -64,8 +65,9 @@ class StreamBackup(msgspec.Struct, frozen=True, kw_only=True):
     consumers: dict[str, SavedConsumer] = {}
     sources: dict[int, int] = {}
     """The last origin sequence of each source, by its index."""
+    dead_letters: list[LetterBackup] = []
     reached_end: bool = True
-    """False if publishers were faster than the backup, so that it never read the stream's newest message."""
+    """Releases up to 1.2.0 wrote false if publishers were faster than the backup. It may then lack overwritten keys."""
 
     @property
     def key(self) -> StreamKey:

@@ -33,7 +33,8 @@ def find_origins(streams: Sequence[StreamBackup]) -> dict[StreamKey, set[StreamK
 
 
 def list_dead_letter_targets(stream: StreamBackup) -> set[StreamKey]:
-    names = ((each.config.get("metadata") or {}).get(TARGET_KEY) for each in stream.consumers.values())
+    names = {(each.config.get("metadata") or {}).get(TARGET_KEY) for each in stream.consumers.values()}
+    names.update(letter.target for letter in stream.dead_letters)
     return {StreamKey(stream.account, name) for name in names if name}
 
 

@@ -10,6 +10,7 @@ import msgspec
 
 from services.shared.backup.consumers import SavedConsumer
 from services.shared.client.errors import CommandError
+from services.shared.engine.queries import LetterBackup
 from services.shared.wire.go_json.fields import JsonObject
 from services.tools.backup.manifest import RECORD_EXTRA_BYTES, Run, Scope, StreamBackup, StreamKey, printable
 from services.tools.backup.planning import find_feeders, list_dead_letter_targets, order_streams
@@ -44,6 +45,7 @@ class WantedStream(NamedTuple):
     key: StreamKey
     config: JsonObject
     consumers: dict[str, SavedConsumer]
+    dead_letters: list[LetterBackup]
 
     @property
     def stored_bytes(self) -> int:
@@ -119,6 +121,7 @@ def _adapt(saved: StreamBackup, settings: RestoreSettings) -> WantedStream:
     if settings.keeps_expired:
         config |= _WITHOUT_EXPIRY
     if not (name := settings.new_name):
-        return WantedStream(saved, saved.key, config, saved.consumers)
+        return WantedStream(saved, saved.key, config, saved.consumers, saved.dead_letters)
     config = {key: value for key, value in config.items() if key not in _CONNECTING_FIELDS}
-    return WantedStream(saved, StreamKey(saved.account, name), config | _FOR_READING | {"name": name}, consumers={})
+    config |= _FOR_READING | {"name": name}
+    return WantedStream(saved, StreamKey(saved.account, name), config, consumers={}, dead_letters=[])

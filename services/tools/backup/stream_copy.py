@@ -1,6 +1,7 @@
 """Brings the backup of one stream up to date.
 
 A message never changes, so a run reads only the sequences after the previous run's last, and lists those that are left.
+It reads only from captures, so each step takes the copy from one position of the stream's log to a later one.
 """
 
 from __future__ import annotations
@@ -15,20 +16,21 @@ import trio
 from msgspec.structs import replace
 
 from services.shared.backup.requests import SEQUENCE_MAX
-from services.shared.engine.native import SequenceSet, summarize_entries
+from services.shared.client.jetstream import ApiError
+from services.shared.engine.native import SequenceSet
 from services.shared.engine.queries import StreamState
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 from services.tools.backup.codec import DamageError
-from services.tools.backup.export import CHUNK_BYTES, StreamReader
-from services.tools.backup.manifest import RECORD_EXTRA_BYTES, Chunk, StreamBackup, StreamKey
+from services.tools.backup.export import Head, StreamReader
+from services.tools.backup.manifest import Chunk, StreamBackup, StreamKey, printable
 from services.tools.backup.planning import find_rewrites
 from services.tools.backup.repository import Repository
 from services.tools.command import progress
 from services.tools.tasks import compute
 
-CATCH_UP_ROUNDS: Final = 5
-LAST_READ_BYTES_MAX: Final = 256 << 20
-"""A run gives up on reaching a stream's end once publishers have added this much during its last read."""
+FRUITLESS_CAPTURES_MAX: Final = 5
+"""How often the server may end a capture that has not brought the copy closer to the stream's end."""
 
 
 def _estimate_bytes(state: StreamState, *, after: int) -> int:
@@ -79,58 +81,71 @@ class StreamCopy:
         if self._saved.created not in ("", head.created):
             progress(f"  {self.key} was deleted and created again, so it is copied in full")
             self._discard()
-        self._saved = replace(self._saved, config=head.config, created=head.created, consumers=head.consumers)
+        self._note_head(head)
         self._state = head.state
         return _estimate_bytes(head.state, after=self._last_seq)
 
     async def catch_up(self) -> None:
-        """Check what an earlier run has copied, and add what the stream had at `begin`."""
-        if self._last_seq and not (self._is_current(self._state) and self._saved.last_time == self._state.last_ts):
-            if problem := await self._drop_deleted():
-                progress(f"  warning: {self.key} is copied in full, because {problem}")
-                self._discard()
-            await self._rewrite_chunks()
-        await self._append(self._state.last_seq)
+        """Copy the bulk of the stream, so that `finish` takes little time."""
+        if not self._is_current(self._state):
+            await self._copy_capture(is_final=False)
 
     async def finish(self) -> None:
-        """Read the positions, then the deletions, and then the messages up to the stream's very end.
+        """Make the copy equal to the stream at its present position."""
+        await self._copy_capture(is_final=True)
 
-        In this order no position is ahead of the messages, and a message that is missing because a newer one replaced it
-        has its replacement in the backup.
-        """
-        head = await self._reader.head(consumers=True)
-        for _ in range(CATCH_UP_ROUNDS):
-            if _estimate_bytes(head.state, after=self._last_seq) > CHUNK_BYTES:
-                await self._append(head.state.last_seq)
-                head = await self._reader.head(consumers=True)
-        state, extra_bytes = head.state, 0
-        if state.last_seq < self._last_seq:
-            progress(f"  warning: {self.key} is copied in full, because it has gone back to an earlier state")
-            self._discard()
-        if not self._is_current(state):
-            self._held = self._held.intersect(await self._reader.sequences(state, last=self._last_seq))
-        async for entries in self._reader.chunks(self._last_seq + 1):
-            await self._add(entries)
-            if self._last_seq > state.last_seq:
-                newer = summarize_entries(entries, after=state.last_seq)
-                extra_bytes += newer.end - newer.start + RECORD_EXTRA_BYTES * newer.messages
-            if extra_bytes > LAST_READ_BYTES_MAX:
-                progress(f"  warning: publishers outpace the backup of {self.key}, which ends at {self._last_seq}")
-                break
-        self._last_seq = max(self._last_seq, state.last_seq)
+    def _note_head(self, head: Head) -> None:
         self._saved = replace(
             self._saved,
             config=head.config,
-            taken=rfc3339(time.time_ns()),
-            first_seq=state.first_seq,
-            last_seq=state.last_seq,
-            last_time=state.last_ts,
-            reserved_seq=0,
-            stream_bytes=state.bytes + extra_bytes,
+            created=head.created,
             consumers=head.consumers,
             sources=head.sources,
-            reached_end=extra_bytes <= LAST_READ_BYTES_MAX,
+            dead_letters=head.dead_letters,
         )
+
+    async def _copy_capture(self, *, is_final: bool) -> None:
+        """Copy a capture. If the server ends it early, keep what has been read and go on with a new one."""
+        smallest_lag, fruitless = SEQUENCE_MAX, 0
+        while True:
+            try:
+                async with self._reader.capture(consumers=is_final) as head:
+                    self._state = head.state
+                    await self._update(head, is_final=is_final)
+                return
+            except ApiError as error:
+                lag = max(self._state.last_seq - self._last_seq, 0)
+                if lag >= smallest_lag:
+                    fruitless += 1
+                smallest_lag = min(lag, smallest_lag)
+                if error.err_code != ErrorCode.SNAPSHOT_FAILED or fruitless == FRUITLESS_CAPTURES_MAX:
+                    raise
+                progress(f"  {self.key} continues from a later position: {printable(str(error))}")
+
+    async def _update(self, head: Head, *, is_final: bool) -> None:
+        taken, state = rfc3339(time.time_ns()), head.state
+        if self._last_seq and not self._is_current(state):
+            if problem := await self._drop_deleted():
+                progress(f"  warning: {self.key} is copied in full, because {problem}")
+                self._discard()
+            if not is_final:
+                await self._rewrite_chunks()
+        async for entries in self._reader.chunks(self._last_seq + 1, state.last_seq):
+            await self._add(entries)
+        if (count := self._held.count(0, SEQUENCE_MAX)) != state.messages:
+            raise ApiError(f"the server has sent {count} of its {state.messages} messages", ErrorCode.BAD_REQUEST)
+        self._last_seq = state.last_seq
+        self._saved = replace(self._saved, last_seq=state.last_seq, last_time=state.last_ts)
+        if is_final:
+            self._note_head(head)
+            self._saved = replace(
+                self._saved,
+                taken=taken,
+                first_seq=state.first_seq,
+                reserved_seq=0,
+                stream_bytes=state.bytes,
+                reached_end=True,
+            )
 
     async def reserve_sequences(self) -> None:
         """Note the stream's last sequence, once the streams that take messages from it are finished."""
@@ -138,7 +153,10 @@ class StreamCopy:
             self._saved = replace(self._saved, reserved_seq=(await self._reader.head()).state.last_seq)
 
     def _is_current(self, state: StreamState) -> bool:
-        return state.last_seq == self._last_seq and state.messages == self._held.count(0, SEQUENCE_MAX)
+        has_same_end = (
+            state.last_seq == self._last_seq == self._saved.last_seq and state.last_ts == self._saved.last_time
+        )
+        return has_same_end and state.messages == self._held.count(0, SEQUENCE_MAX)
 
     async def _drop_deleted(self) -> str:
         """Forget the messages that the stream no longer has. Return why the rest cannot be kept, if it cannot."""
@@ -150,21 +168,17 @@ class StreamCopy:
                 return ""
         except DamageError as error:
             return str(error)
-        return "it has gone back to an earlier state since the previous run"
+        return "it has gone back to an earlier state"
 
     async def _has_same_newest_message(self) -> bool:
         """A stream that lost its newest writes gives their sequences to other messages, so older ones need no check."""
-        last, span = self._held.last(), 1
-        while last:
-            first = max(last - span + 1, 1)
-            if entries := (await self._reader.page(first, last)).data:
-                seq, newest = summarize_entries(entries).last_seq, SequenceSet()
-                newest.add_range(seq, seq)
-                chunk = self._chunks[bisect_left(self._chunks, seq, key=lambda each: each.last)]
-                copied = await compute(self._repository.read_chunk, chunk)
-                return newest.select(copied) == newest.select(entries)
-            last, span = first - 1, 8 * span  # it was deleted a moment ago
-        return True
+        if not (seq := self._held.last()):
+            return True
+        newest = SequenceSet()
+        newest.add_range(seq, seq)
+        chunk = self._chunks[bisect_left(self._chunks, seq, key=lambda each: each.last)]
+        copied = await compute(self._repository.read_chunk, chunk)
+        return newest.select(copied) == (await self._reader.page(seq, seq)).data
 
     async def _rewrite_chunks(self) -> None:
         self._chunks = self.describe().chunks
@@ -175,11 +189,6 @@ class StreamCopy:
                 await self._on_stored(written[-1])
             start = self._chunks.index(series[0])
             self._chunks[start : start + len(series)] = written
-
-    async def _append(self, last: int) -> None:
-        async for entries in self._reader.chunks(self._last_seq + 1, last):
-            await self._add(entries)
-        self._last_seq = max(self._last_seq, last)
 
     async def _add(self, entries: bytes) -> None:
         chunk = await self._write(entries, first=self._last_seq + 1)

@@ -11,6 +11,7 @@ from typing import Final, TypedDict
 import trio
 
 from services.shared.backup.archive import END, encode_entry
+from services.shared.backup.letters import split_letters
 from services.shared.backup.reader import split_batches
 from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
@@ -95,6 +96,7 @@ async def fill(
     wanted: WantedStream,
     staged: str,
     *,
+    with_letters: bool,
     on_loaded: Callable[[Chunk, bytes], Awaitable[None]],
 ) -> None:
     """Import what the stream `staged` lacks, and compare all of it with the backup. `on_loaded` gets the entries."""
@@ -127,6 +129,8 @@ async def fill(
             f"it has {loaded.messages} messages up to sequence {loaded.last_seq}, "
             f"but the backup has {saved.messages} up to {last_seq}"
         )
+    for letters in split_letters(wanted.dead_letters if with_letters else ()):
+        await load(js, staged, ImportBatch(dead_letters=letters))
     await define_consumers(js, staged, {name: each.config for name, each in wanted.consumers.items()})
     states = {name: each.state for name, each in wanted.consumers.items()}
     await set_positions(js, staged, states)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple, TypedDict
+from typing import Final, NamedTuple, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.shared.engine.native import SequenceSet
@@ -12,9 +12,11 @@ from services.shared.process.command_line import ProgressBar
 from services.shared.wire.plurals import counted
 from services.tools.backup.codec import DamageError
 from services.tools.backup.lock import Lock
-from services.tools.backup.manifest import Chunk, Run, StreamBackup, format_size, printable
+from services.tools.backup.manifest import Chunk, Run, StreamBackup, StreamKey, format_size, printable
 from services.tools.backup.repository import Repository
 from services.tools.command import progress
+
+_OUTPACED: Final = "publishers outpaced the backup, so overwritten keys may be missing"
 
 
 class StreamRow(TypedDict):
@@ -142,12 +144,17 @@ class ChunkChecker:
         """The sequences in each chunk, or its damage."""
 
     def find_problems(self, streams: Collection[StreamBackup], *, label: str) -> list[str]:
+        damaged = self.find_damaged(streams, label=label)
+        return [f"{key}: {problem}" for key, problems in damaged.items() for problem in problems]
+
+    def find_damaged(self, streams: Collection[StreamBackup], *, label: str) -> dict[StreamKey, list[str]]:
+        """Return the problems of the streams that have any."""
         unread = [chunk for stream in streams for chunk in stream.chunks if chunk.name not in self._contents]
         with ProgressBar(label, total=len(unread)) as bar:
             for done, chunk in enumerate(unread, 1):
                 self._contents[chunk.name] = self._read(chunk)
                 bar.update(done)
-        return [f"{stream.key}: {problem}" for stream in streams for problem in self._check(stream)]
+        return {stream.key: problems for stream in streams if (problems := self._check(stream))}
 
     def _read(self, chunk: Chunk) -> SequenceSet | str:
         try:
@@ -175,7 +182,9 @@ def verify(repository: Repository, *, number: int | None) -> VerifyResult:
     result, checker = VerifyResult(runs=[], problems=[]), ChunkChecker(repository)
     for each in select_runs(repository, number):
         try:
-            problems = checker.find_problems(repository.read_run(each).streams, label=f"run {each}")
+            streams = repository.read_run(each).streams
+            problems = checker.find_problems(streams, label=f"run {each}")
+            problems += [f"{stream.key}: {_OUTPACED}" for stream in streams if not stream.reached_end]
         except DamageError as error:
             problems = [str(error)]
         if problems and each not in repository.list_runs():

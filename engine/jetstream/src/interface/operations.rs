@@ -41,6 +41,15 @@ pub enum Operation {
         first: u64,
         last: u64,
         bytes: usize,
+        /// The capture to read in place of the present messages.
+        capture: Option<u64>,
+        /// The capture may give up its messages before this sequence.
+        passed_seq: u64,
+    },
+    /// Frees what a capture holds, if the stream has it.
+    ReleaseCapture {
+        group: u32,
+        id: u64,
     },
     /// Stores messages from a backup. The reply is the number of bytes that were consumed as complete entries.
     Restore {

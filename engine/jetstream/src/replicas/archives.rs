@@ -10,10 +10,11 @@ use crate::interface::ArchiveChunk;
 use crate::replicas::jobs::HasStreams;
 use crate::scheduler::{Job, Wait};
 
-/// Exports about `bytes` of the messages in `seqs`, in backup format.
+/// Exports about `bytes` of the messages in `seqs`, in backup format. They come from `capture`, if there is one.
 pub(crate) async fn read_chunk(
     job: &Job<impl HasStreams>,
     group: u32,
+    capture: Option<u64>,
     seqs: RangeInclusive<u64>,
     bytes: usize,
 ) -> Result<ArchiveChunk, ApiError> {
@@ -24,7 +25,7 @@ pub(crate) async fn read_chunk(
         wait = job.with_streams(|_, replicas| {
             let _step = Activity::Backup.enter_for(group);
             let stream = replicas.get_mut(group).ok_or(ErrorCode::StreamNotFound)?.stream_mut();
-            let read = stream.archive_step((chunk.next_seq, *seqs.end()), bytes, &mut chunk.data);
+            let read = stream.archive_step(capture, (chunk.next_seq, *seqs.end()), bytes, &mut chunk.data);
             chunk.next_seq = read.inspect_err(|_| replicas.process_effects(group))?;
             Ok::<_, ApiError>(replicas.wait_for_step(group))
         })?;

@@ -10,6 +10,7 @@
 //! Whatever does not fit into a step is a job (`jobs`, `docs/design/scheduler.md`).
 
 mod admission;
+mod captures;
 mod commit;
 mod conversion;
 mod damage;

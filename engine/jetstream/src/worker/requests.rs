@@ -2,7 +2,7 @@
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
-use natsfleet_streams::api::{ApiError, AuditEncoder};
+use natsfleet_streams::api::{ApiError, AuditEncoder, Query};
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::stream::CLOCK_STEP_NS;
 
@@ -81,6 +81,9 @@ impl StreamWorker {
                 }
             }
             Request::Command { group, command, id } => self.replicas.command(&self.raft, group, command, id),
+            Request::Query { group, query: query @ Query::Capture { id: capture, .. }, id } => {
+                self.capture(group, capture, query, id)
+            }
             Request::Query { group, query, id } => {
                 self.respond_from_job(group, id, |job| async move { queries::answer(&job, group, query, id).await })
             }
@@ -119,9 +122,11 @@ impl StreamWorker {
                 let Self { raft, replicas, snapshots, .. } = self;
                 self.lifecycle.retire(raft, replicas, snapshots, group, &reason).map_err(store_failed)?
             }
-            Operation::Archive { group, first, last, bytes } => {
+            Operation::ReleaseCapture { group, id } => self.release_capture(group, id),
+            Operation::Archive { group, first, last, bytes, capture, passed_seq } => {
+                capture.into_iter().for_each(|id| self.pass_capture(group, id, passed_seq));
                 self.respond_from_job(group, request_id, |job| async move {
-                    let chunk = archives::read_chunk(&job, group, first..=last, bytes).await?;
+                    let chunk = archives::read_chunk(&job, group, capture, first..=last, bytes).await?;
                     Ok(Reply::Operation(OperationReply::Archive(chunk)))
                 });
                 return Ok(None);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConsumerConfig, ConsumerState, ConsumerView, StreamConfig};
+use super::{ConsumerConfig, ConsumerState, ConsumerView, LetterBackup, StreamConfig};
 use crate::encoding::is_default;
 
 /// A change to a stream that this node leads. The reply follows once the change is committed.
@@ -56,12 +56,15 @@ pub enum Command {
         name: String,
         state: Box<ConsumerState>,
     },
-    /// Finishes a restored or imported batch: removes sequences and advances sources.
+    /// Finishes a restored or imported batch: removes sequences, advances sources and adds dead letters.
     EndBatch {
         #[serde(default)]
         remove: Vec<SequenceRange>,
         #[serde(default)]
         sources: Vec<SourcePosition>,
+        /// They join the waiting dead letters, and must precede the positions of their consumers. Needs format 13.
+        #[serde(default)]
+        dead_letters: Vec<LetterBackup>,
     },
     /// Unpins the client of a priority group.
     Unpin {

@@ -39,9 +39,9 @@ pub use notes::Note;
 pub(crate) use notes::NoteKind;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
-    BlockingKey, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView, DeadLetterBacklog,
-    InfoRequest, LostMessages, PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StoredMessage,
-    StreamState, StreamView,
+    BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView,
+    DeadLetterBacklog, InfoRequest, LetterBackup, LostMessages, PriorityGroupState, Query, QueryReply, SequenceInfo,
+    SourceView, StoredMessage, StreamState, StreamView,
 };
 
 /// Highest supported `Nats-Required-Api-Level`.

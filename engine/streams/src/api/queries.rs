@@ -55,6 +55,24 @@ pub enum Query {
         first: u64,
         last: u64,
         limit: usize,
+        /// The capture to read in place of the present messages.
+        #[serde(default)]
+        capture: Option<u64>,
+    },
+    /// Captures the stream at its present position, under a new `id`. The capture keeps the messages readable until it is
+    /// released, and fails sooner than keep too much. See `docs/design/operations.md#captures`.
+    Capture {
+        id: u64,
+        /// Whether to include the consumers and their waiting dead letters.
+        with_consumers: bool,
+        /// As in `InfoRequest`.
+        #[serde(default)]
+        subjects_filter: String,
+    },
+    /// Takes up to `limit` further consumers of a capture, in name order. They come before its messages.
+    CapturedConsumers {
+        capture: u64,
+        limit: usize,
     },
     /// Gets the progress of the mirror or of each source, in the order of the configuration.
     Sources {
@@ -76,6 +94,8 @@ pub enum QueryReply {
     ConsumerDefinitions(Vec<ConsumerDefinition>),
     ConsumerStates(Vec<ConsumerBackup>),
     Sequences(Vec<u8>),
+    Capture(Box<CapturedStream>),
+    CapturedConsumers(Vec<ConsumerBackup>),
     Sources(Vec<SourceView>),
 }
 
@@ -294,6 +314,35 @@ pub struct ConsumerBackup {
     pub name: String,
     pub config: ConsumerConfig,
     pub state: SavedPosition,
+}
+
+/// A stream at one position of its log, without its messages and consumers.
+#[derive(Debug, Serialize)]
+pub struct CapturedStream {
+    pub config: Box<StreamConfig>,
+    pub view: StreamView,
+    /// The last origin sequence of the mirror or of each source, in the order of the configuration.
+    pub source_seqs: Vec<u64>,
+    pub dead_letters: Vec<LetterBackup>,
+}
+
+/// A dead letter that waits for its `target`. Backups store these fields (`docs/formats.md#backups`).
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LetterBackup {
+    /// The IDs of one target's letters ascend.
+    pub id: u64,
+    pub target: String,
+    pub seq: u64,
+    pub consumer: String,
+    pub deliveries: u32,
+    pub reason: String,
+    pub detail: String,
+    pub subject: Vec<u8>,
+    pub time_ns: i64,
+    /// Without a copy, the letter has the content of the message `seq`, if that exists.
+    pub has_copy: bool,
+    pub headers: Vec<u8>,
+    pub payload: Vec<u8>,
 }
 
 /// The progress of a mirror or source.

@@ -115,7 +115,7 @@ pub fn summarize(entries: &[u8], after: u64) -> Summary {
 }
 
 /// Loaded messages bypass the protocol parser, and their subjects later go into protocol lines.
-fn is_deliverable(message: &Message<'_>) -> bool {
+pub(crate) fn is_deliverable(message: &Message<'_>) -> bool {
     message.seq <= SEQUENCE_MAX
         && message.subject.len() <= SUBJECT_BYTES_MAX
         && !message.subject.iter().any(|byte| b" \t\r\n".contains(byte))

@@ -4,7 +4,7 @@
 //! 0, and the length. Backups store this encoding.
 
 use super::{next_message, push_varint, read_varint, Malformed, SEQUENCE_MAX};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Moment, Store};
 
 /// Sequences from `start` up to, but without, `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,9 +22,14 @@ pub struct Sequences {
 
 impl Sequences {
     /// Collects up to `limit` of a store's sequences in `first..=last`. It reads no message.
-    pub(crate) fn of_store(store: &Store<impl BlockStorage>, first: u64, last: u64, limit: usize) -> Self {
+    pub(crate) fn of_store(
+        store: &Store<impl BlockStorage>,
+        moment: Moment,
+        (first, last): (u64, u64),
+        limit: usize,
+    ) -> Self {
         let mut set = Self::default();
-        let stored = std::iter::successors(store.next_from(first), |seq| store.next_from(seq + 1));
+        let stored = std::iter::successors(store.next_at(moment, first), |seq| store.next_at(moment, seq + 1));
         stored.take_while(|&seq| seq <= last).take(limit).for_each(|seq| set.push(seq, seq + 1));
         set
     }

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use super::{next_message, push_entry};
 use crate::api::{ConsumerState, Effects};
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, Step, Store, Unreadable, MESSAGE_WORK};
+use crate::store::{BlockStorage, Moment, Step, Store, Unreadable, MESSAGE_WORK};
 
 /// A part of so many pending messages takes about 120 KiB.
 const PART_MESSAGES: usize = 2048;
@@ -15,21 +15,20 @@ const PART_MESSAGES: usize = 2048;
 /// done. After an error, `out` holds the messages before the unreadable one.
 pub(crate) fn push_entries(
     store: &mut Store<impl BlockStorage>,
+    moment: Moment,
     (from, to): (u64, u64),
     bytes: usize,
     step: Step,
     out: &mut Vec<u8>,
 ) -> Result<u64, Unreadable> {
-    let mut next = store.next_from(from);
+    let mut next = store.next_at(moment, from);
     while let Some(seq) = next.filter(|&seq| seq <= to) {
-        if out.len() >= bytes || store.has_done(step) || store.await_message(seq, step).is_err() {
+        if out.len() >= bytes || store.has_done(step) || store.await_message_at(moment, seq, step).is_err() {
             return Ok(seq);
         }
-        if let Some(message) = store.message(seq)? {
-            push_entry(out, &message);
-        }
+        push_entry(out, &store.message_at(moment, seq)?);
         store.add_work(MESSAGE_WORK / 2);
-        next = store.next_from(seq + 1);
+        next = store.next_at(moment, seq + 1);
     }
     Ok(0)
 }

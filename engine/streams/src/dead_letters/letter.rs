@@ -3,12 +3,14 @@
 use natsfleet_core::protocol::line_text;
 
 use super::wire::{read_text, Batch};
+use crate::api::LetterBackup;
+use crate::backup::is_deliverable;
 use crate::consumer::GiveUpRecord;
 use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::headers::{fields, find_number, push_line, push_number};
 use crate::encoding::times::format_time;
 use crate::entry::InboundMessage;
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Message, Store};
 
 const HEADER_PREFIX: &[u8] = b"Natsfleet-Dead-Letter-";
 const HOPS: &str = "Natsfleet-Dead-Letter-Hops";
@@ -68,6 +70,39 @@ impl Letter {
             .map(|message| Content { headers: message.headers.to_vec(), payload: message.payload.to_vec() });
         let (reason, detail) = (header_value(record.reason), header_value(record.detail));
         Self { id, seq, consumer, deliveries, reason, detail, subject, time_ns, copy }
+    }
+
+    pub(super) fn to_backup(&self, target: &str) -> LetterBackup {
+        LetterBackup {
+            id: self.id,
+            target: target.into(),
+            seq: self.seq,
+            consumer: self.consumer.clone(),
+            deliveries: self.deliveries,
+            reason: self.reason.clone(),
+            detail: self.detail.clone(),
+            subject: self.subject.clone(),
+            time_ns: self.time_ns,
+            has_copy: self.copy.is_some(),
+            headers: self.copy.as_ref().map(|copy| copy.headers.clone()).unwrap_or_default(),
+            payload: self.copy.as_ref().map(|copy| copy.payload.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns `None` if no stream could have had the letter's message.
+    pub(super) fn from_backup(saved: LetterBackup) -> Option<Self> {
+        let LetterBackup { id, seq, consumer, deliveries, subject, time_ns, has_copy, headers, payload, .. } = saved;
+        if !is_deliverable(&Message { seq, time_ns, subject: &subject, headers: &headers, payload: &payload }) {
+            return None;
+        }
+        let (reason, detail) = (header_value(saved.reason.as_bytes()), header_value(saved.detail.as_bytes()));
+        let copy = has_copy.then_some(Content { headers, payload });
+        Some(Self { id, seq, consumer, deliveries, reason, detail, subject, time_ns, copy })
+    }
+
+    /// Estimates the memory that the letter takes besides its copy.
+    pub(super) fn own_bytes(&self) -> usize {
+        size_of::<Self>() + self.consumer.len() + self.reason.len() + self.detail.len() + self.subject.len()
     }
 
     pub(super) fn copied_bytes(&self) -> usize {

@@ -12,17 +12,20 @@ mod outbox;
 mod queue;
 mod wire;
 
-use crate::api::{ApiError, Effects, StreamContext, StreamSetup};
+use natsfleet_core::protocol::error_codes::ErrorCode;
+
+use crate::api::{ApiError, Effects, LetterBackup, StreamContext, StreamSetup};
 use crate::consumer::{Consumers, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
 use crate::entry::{push_record, RecordKind};
 use crate::formats::{Format, Rule};
 use crate::publish::Ingest;
-use crate::retention::Contents;
+use crate::retention::{Contents, Loading};
 use crate::store::BlockStorage;
 use inbox::Inbox;
+use letter::Letter;
 use outbox::Outbox;
-use wire::{Batch, Receipt, BATCH, LOOPED, RECEIPT};
+use wire::{read_text, Batch, Receipt, BATCH, LOOPED, RECEIPT, RESTORED};
 
 /// A stream's state as an origin and as a target.
 #[derive(Debug, Default)]
@@ -83,6 +86,40 @@ impl DeadLetters {
         }
     }
 
+    /// Proposes the letters of a backup, or none of them if one is invalid.
+    pub(crate) fn propose_restored(
+        &self,
+        saved: Vec<LetterBackup>,
+        format: Format,
+        out: &mut Effects,
+    ) -> Result<(), ApiError> {
+        if saved.is_empty() {
+            return Ok(());
+        }
+        let refuse =
+            |cause: &str| ApiError::new(ErrorCode::BadRequest, format!("dead letters cannot be restored: {cause}"));
+        if !format.has(Rule::RESTORED_DEAD_LETTERS) {
+            return Err(refuse("the upgrade is not finalized"));
+        }
+        if !self.outbox.has_room_for_restore() {
+            return Err(refuse("there are too many"));
+        }
+        let mut letters = Vec::new();
+        for each in saved {
+            let target = each.target.clone();
+            letters.push((target, Letter::from_backup(each).ok_or_else(|| refuse("one of them is invalid"))?));
+        }
+        for (target, letter) in letters {
+            push_record(&mut out.propose, RecordKind::DeadLetter, |body| {
+                let mut body = Writer(body);
+                body.u8(RESTORED);
+                body.string(target.as_bytes());
+                letter.save(&mut body);
+            });
+        }
+        Ok(())
+    }
+
     /// Tells the origin why its batch did not reach the Raft log.
     pub(crate) fn reject(&self, payload: &[u8], error: &ApiError, setup: &StreamSetup, out: &mut Effects) {
         if let Some(batch) = payload.strip_prefix(&[BATCH]).map(Reader).and_then(Batch::read) {
@@ -111,6 +148,11 @@ impl DeadLetters {
             Some(record_type @ (RECEIPT | LOOPED)) => {
                 let Some(receipt) = Receipt::read(body) else { return };
                 self.outbox.settle(&receipt, record_type == RECEIPT, contents, ctx);
+            }
+            Some(RESTORED) if ctx.format.has(Rule::RESTORED_DEAD_LETTERS) => {
+                let (Some(target), Some(letter)) = (read_text(&mut body), Letter::restore(&mut body)) else { return };
+                contents.set_loading(Loading::InBatch, ctx.time_ns);
+                self.outbox.add_restored(target, letter, contents, ctx);
             }
             _ => {}
         }

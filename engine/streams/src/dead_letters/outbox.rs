@@ -6,7 +6,8 @@ use super::letter::Letter;
 use super::queue::{Load, Queue};
 use super::wire::{read_text, Receipt};
 use crate::api::{
-    ConsumerState, DeadLetterBacklog, Notification, NotificationKind, PendingMessage, StuckLetters, WallClock,
+    ConsumerState, DeadLetterBacklog, LetterBackup, Notification, NotificationKind, PendingMessage, StuckLetters,
+    WallClock,
 };
 use crate::api::{Effects, StreamContext};
 use crate::consumer::{Consumer, Consumers, DeadLetterGate, GiveUpRecord};
@@ -16,6 +17,8 @@ use crate::store::{BlockStorage, Store};
 
 /// All queues together have the limits of this many. Otherwise each change of a consumer's target could add a full one.
 const FULL_QUEUES_MAX: usize = 8;
+/// A restore adds no further letters once they take this much without their copies. No storage limit counts them.
+const RESTORED_BYTES_MAX: usize = 64 << 20;
 
 /// A stream's waiting dead letters. They outlive their consumers.
 #[derive(Debug, Default)]
@@ -43,12 +46,53 @@ impl Outbox {
             self.epoch = self.last_id;
         }
         let (target, name) = (target.to_string(), consumer.name.clone());
-        let before = self.backlogs(&target);
-        let may_copy = self.load(&target).may_copy(1) && self.total_load().may_copy(FULL_QUEUES_MAX);
-        let letter = Letter::new(self.last_id, name, record, may_copy, contents.store_mut());
-        self.queues.entry(target.clone()).or_default().push(letter);
-        contents.holds_mut().add(record.seq);
-        if self.backlogs(&target) != before {
+        let letter = Letter::new(self.last_id, name, record, self.may_copy(&target), contents.store_mut());
+        self.push(&target, letter, contents, ctx);
+    }
+
+    /// Adds a letter from a backup, unless a batch that is now repeated has added it.
+    ///
+    /// The stream has a new epoch, so the target stores the letter even if the stream's original has sent it since.
+    pub(super) fn add_restored(
+        &mut self,
+        target: &str,
+        mut letter: Letter,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &StreamContext<'_>,
+    ) {
+        let newest = self.queues.get(target).and_then(|queue| queue.letters().back());
+        if letter.id <= newest.map_or(0, |newest| newest.id) {
+            return;
+        }
+        self.last_id = self.last_id.max(letter.id);
+        if self.epoch == 0 {
+            self.epoch = ctx.time_ns.max(1) as u64;
+        }
+        if !self.may_copy(target) {
+            letter.drop_copy();
+        }
+        self.push(target, letter, contents, ctx);
+    }
+
+    pub(super) fn has_room_for_restore(&self) -> bool {
+        self.queues.values().flat_map(Queue::letters).map(Letter::own_bytes).sum::<usize>() < RESTORED_BYTES_MAX
+    }
+
+    fn may_copy(&self, target: &str) -> bool {
+        self.load(target).may_copy(1) && self.total_load().may_copy(FULL_QUEUES_MAX)
+    }
+
+    fn push(
+        &mut self,
+        target: &str,
+        letter: Letter,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &StreamContext<'_>,
+    ) {
+        let before = self.backlogs(target);
+        contents.holds_mut().add(letter.seq);
+        self.queues.entry(target.into()).or_default().push(letter);
+        if self.backlogs(target) != before {
             self.update_gates(contents.consumers_mut(), ctx.is_leader);
         }
     }
@@ -180,9 +224,38 @@ impl Outbox {
             .collect()
     }
 
-    /// Lists a consumer's waiting letters as unacknowledged in its backup, whose format has no place for an outbox.
+    /// Iterates over the letters for a backup, without the first `skipped` ones.
+    pub(crate) fn back_up_from(&self, skipped: usize) -> impl Iterator<Item = LetterBackup> + '_ {
+        let queues = self.queues.iter();
+        let letters = queues.flat_map(|(target, queue)| queue.letters().iter().map(move |letter| (target, letter)));
+        letters.skip(skipped).map(|(target, letter)| letter.to_backup(target))
+    }
+
+    fn letters_of<'a>(&'a self, consumer: &'a str) -> impl Iterator<Item = &'a Letter> {
+        self.queues.values().flat_map(Queue::letters).filter(move |letter| *consumer == *letter.consumer)
+    }
+
+    /// Undoes `extend_backup` for the letters that a restore has added.
+    pub(crate) fn withdraw_from_backup(&self, consumer: &str, state: &mut ConsumerState) {
+        for letter in self.letters_of(consumer) {
+            if state.pending.get(&letter.seq).is_some_and(|pending| pending.timestamp == 0) {
+                state.pending.remove(&letter.seq);
+                state.redelivered.remove(&letter.seq);
+            }
+        }
+        if let Some(ordered) = &mut state.ordered {
+            self.withdraw_from_backup(consumer, &mut ordered.state);
+        }
+    }
+
+    /// Lists a consumer's waiting letters as unacknowledged in its backup, without a time. A server that cannot restore
+    /// letters then delivers their messages again.
     pub(crate) fn extend_backup(&self, consumer: &str, state: &mut ConsumerState) {
-        for letter in self.queues.values().flat_map(Queue::letters).filter(|letter| *consumer == *letter.consumer) {
+        for letter in self.letters_of(consumer) {
+            // After a reset, the message may be unacknowledged again.
+            if state.pending.contains_key(&letter.seq) {
+                continue;
+            }
             state.pending.insert(letter.seq, PendingMessage { sequence: state.delivered.consumer, timestamp: 0 });
             if letter.deliveries > 1 {
                 state.redelivered.insert(letter.seq, letter.deliveries - 1);

@@ -9,6 +9,8 @@ pub(super) const BATCH: u8 = 1;
 pub(super) const RECEIPT: u8 = 2;
 /// A receipt that the origin writes itself, for a letter that has reached the hop limit.
 pub(super) const LOOPED: u8 = 3;
+/// A record with the target and the content of a letter from a backup. It is never a message.
+pub(super) const RESTORED: u8 = 4;
 
 /// The oldest letters that an origin has for one target.
 #[derive(Debug, Clone, Copy)]

@@ -66,7 +66,7 @@ impl<B: BlockStorage> Store<B> {
         }
         let Some(start) = self.segments.iter().position(is_source) else { return false };
         let run = start..start + self.segments.range(start..).take_while(|segment| is_source(segment)).count();
-        if !self.segments.range(run.clone()).all(|segment| self.can_rewrite(segment)) {
+        if !self.segments.range(run.clone()).all(|segment| self.can_compact(segment)) {
             return false;
         }
         let Some(new) = self.index_compacted(compaction, run.clone()) else { return false };
@@ -74,6 +74,10 @@ impl<B: BlockStorage> Store<B> {
         old.iter().for_each(|segment| self.retire_segment(segment));
         self.segments.insert(start, new);
         true
+    }
+
+    fn can_compact(&self, segment: &Segment) -> bool {
+        self.can_rewrite(segment) && !self.captures.iter().any(|capture| capture.needs(segment))
     }
 
     /// Builds the index of the new block from those of `run`. A message that was removed meanwhile gets an empty slot.
@@ -124,7 +128,7 @@ impl<B: BlockStorage> Store<B> {
                     && live + segment.live_bytes <= u64::from(self.options.block_bytes) / 2
                     && slots + segment.live as usize <= SLOTS_MAX / 2
                     && span < u64::from(u32::MAX)
-                    && self.can_rewrite(segment);
+                    && self.can_compact(segment);
                 if !fits {
                     break;
                 }

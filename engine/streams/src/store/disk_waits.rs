@@ -111,15 +111,24 @@ impl<B: BlockStorage> Store<B> {
         let Some((at, slot)) = located.flatten() else { return Ok(()) };
         let segment = &self.segments[at];
         let Some((offset, length)) = self.await_extent(segment, slot, step)? else { return Ok(()) };
+        if self.tail.get(segment.block, offset.into(), length as usize).is_some() {
+            return Ok(());
+        }
+        self.await_record((segment.block, self.flushed_end(segment)), (offset, length))
+    }
+
+    /// Fails while a record is being loaded from a block, of which `end` bytes are in the file.
+    #[inline]
+    pub(super) fn await_record(&mut self, (block, end): (u64, u64), extent: (u32, u32)) -> Result<(), Unfinished> {
+        let (offset, length) = extent;
         // Verifying a record takes the chain value before it.
-        let (block, range) = (segment.block, u64::from(offset.saturating_sub(4))..u64::from(offset + length));
-        if self.tail.get(block, offset.into(), length as usize).is_some() || self.pages.contains(block, &range) {
+        let range = u64::from(offset.saturating_sub(4))..u64::from(offset + length);
+        if self.pages.contains(block, &range) {
             return Ok(());
         }
         if self.compressed.contains(&block) {
             return self.pause_unless(compression::prefetch(&self.blocks, block, range));
         }
-        let end = self.flushed_end(segment);
         let Err(wanted) = self.pages.read_if_cached(&self.blocks, (block, end), range) else { return Ok(()) };
         self.pause_unless(self.blocks.prefetch(FileName::Block(block), wanted, LoadPriority::High))
     }

@@ -119,6 +119,7 @@ impl<B: BlockStorage> Store<B> {
             self.erasures.add(block, range, self.checkpoints);
         }
         if self.options.in_memory {
+            self.freeze_for_removal(at, seq);
             self.overwrite_erased(false);
         }
         self.remove(seq)

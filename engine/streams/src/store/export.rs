@@ -203,15 +203,7 @@ impl<B: BlockStorage> Store<B> {
     /// Ends an export, allowing obsolete files to be deleted.
     pub fn end_export(&mut self, export: Export) {
         self.exports.retain(|blocks| !Arc::ptr_eq(blocks, &export.blocks));
-        if self.options.in_memory {
-            self.overwrite_erased(false);
-            // A memory stream has no checkpoint that would do this.
-            for (name, since) in std::mem::take(&mut self.obsolete) {
-                if !self.is_unreferenced(name, since) || self.blocks.remove(name).is_err() {
-                    self.obsolete.push((name, since));
-                }
-            }
-        }
+        self.free_unreferenced_memory();
     }
 }
 

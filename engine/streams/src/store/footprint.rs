@@ -28,6 +28,20 @@ impl<B: BlockStorage> Store<B> {
         self.blocks.resident_bytes().saturating_sub(self.totals.bytes + self.totals.messages * RECORD_EXCESS_BYTES)
     }
 
+    /// Frees what an export or a capture has kept. A memory stream has no checkpoint that would do this.
+    pub(super) fn free_unreferenced_memory(&mut self) {
+        if !self.options.in_memory {
+            return;
+        }
+        self.overwrite_erased(false);
+        for (name, since) in std::mem::take(&mut self.obsolete) {
+            if !self.is_unreferenced(name, since) || self.blocks.remove(name).is_err() {
+                self.obsolete.push((name, since));
+            }
+        }
+        self.dead_bytes_kept = 0;
+    }
+
     /// Frees the memory of removed messages. A memory stream cannot leave that to checkpoints, which it may never write.
     pub(crate) fn reclaim_memory(&mut self) {
         if !self.options.in_memory || !self.exports.is_empty() {

@@ -3,7 +3,7 @@
 use super::subject_names::{SubjectId, NONE};
 
 /// One bit per slot, as in a state file. A block without removed messages needs none.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct LiveSlots(Option<Box<[u8]>>);
 
 impl LiveSlots {

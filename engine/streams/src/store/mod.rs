@@ -4,12 +4,13 @@
 //! ([`segment`]) stay in memory. A block's index takes twelve bytes per message, and is [loaded](loading) when needed.
 //! Blocks are written lazily; a restart loads the last [`checkpoint`] and replays the Raft log from there.
 //!
-//! A record stays readable for as long as a checkpoint or a snapshot has its message, because a replay may read it
+//! A record stays readable for as long as a checkpoint, a snapshot or a [capture](captures) has its message
 //! ([`Store::is_unreferenced`]). Only then is its file deleted or the record [overwritten](erasure). [`compression`] and
 //! [`repair`] replace a file with one that has the same records, and a block is never appended to after a restart.
 //! [`invariants`] has the rules for the state in memory.
 
 mod cache;
+mod captures;
 mod checkpoint;
 mod checkpoint_writes;
 mod compact;
@@ -62,6 +63,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+pub(crate) use captures::Moment;
+pub use captures::{CaptureEnd, CaptureUse};
 pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
 pub use count::Tally;
@@ -88,6 +91,7 @@ pub(crate) use work::{Halt, MESSAGE_WORK};
 pub use work::{Step, Unfinished, STEP_WORK};
 
 use cache::ReadCache;
+use captures::Capture;
 use damage::Damage;
 use erasure::Erasures;
 use loading::Loading;
@@ -213,6 +217,7 @@ pub struct Store<B: BlockStorage> {
     is_checkpointing: bool,
     /// The blocks of each export in progress. Their files are neither deleted nor overwritten.
     exports: Vec<Arc<BTreeSet<u64>>>,
+    captures: Vec<Capture>,
     /// The bytes of removed messages that the last compaction of a memory stream could not free.
     dead_bytes_kept: u64,
     write_error: Option<StorageError>,
@@ -264,6 +269,7 @@ impl<B: BlockStorage> Store<B> {
             checkpointed_seq: 0,
             is_checkpointing: false,
             exports: Vec::new(),
+            captures: Vec::new(),
             dead_bytes_kept: 0,
             write_error: None,
             damage: Damage::default(),
@@ -326,11 +332,13 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Returns whether nothing can read what became obsolete in `file` at the checkpoint count `since`: both checkpoints
-    /// were taken after that, and no snapshot that is being sent has the file's block. A memory stream is never replayed.
+    /// were taken after that, and neither a snapshot that is being sent nor a capture has the file's block. A memory stream
+    /// is never replayed.
     fn is_unreferenced(&self, file: FileName, since: u64) -> bool {
         let is_exported = match file {
             FileName::Block(block) | FileName::Compressed(block) | FileName::Index(block) => {
                 self.exports.iter().any(|blocks| blocks.contains(&block))
+                    || self.captures.iter().any(|capture| capture.has_frozen(block))
             }
             FileName::State(_) | FileName::Pages { .. } => false,
         };
@@ -581,6 +589,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Schedules a segment's files for deletion after two more checkpoints.
     fn retire_segment(&mut self, segment: &Segment) {
+        self.freeze_for_retirement(segment);
         self.unwritten_tails.retain(|tail| tail.block != segment.block);
         self.pages.invalidate(segment.block);
         self.encoded_indexes.remove(&segment.block);
@@ -600,11 +609,11 @@ impl<B: BlockStorage> Store<B> {
     /// Removes all messages and returns their count. Sequence numbering continues.
     pub fn clear(&mut self) -> u64 {
         let purged = self.totals.messages;
+        let segments = std::mem::take(&mut self.segments);
+        segments.iter().for_each(|segment| self.retire_segment(segment));
         self.has_active_block = false;
         self.tail = Tail::default();
         self.unwritten_tails.clear();
-        let segments = std::mem::take(&mut self.segments);
-        segments.iter().for_each(|segment| self.retire_segment(segment));
         let subjects = std::mem::replace(&mut self.subjects, Subjects::new(self.options.seed));
         self.subjects.epoch = subjects.epoch + 1;
         self.blocks.dispose(Box::new((segments, subjects)));

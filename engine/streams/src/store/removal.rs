@@ -46,6 +46,7 @@ impl<B: BlockStorage> Store<B> {
             self.index(&self.segments[at]).map(|index| (index.subject(slot), index.next_in_subject(slot)))?;
         self.totals.bytes = self.totals.bytes.saturating_sub(self.accounted_size(at, slot));
         self.totals.messages -= 1;
+        self.freeze_for_removal(at, seq);
         self.segments[at].remove(slot);
         if self.totals.first_seq == seq {
             self.totals.first_seq = self.next_from(seq + 1).unwrap_or(self.totals.last_seq + 1);

@@ -133,6 +133,26 @@ impl Segment {
         self.head = self.next_live(0) as u32;
     }
 
+    /// Copies what is needed to find the present messages. The copy of an index that has a durable file is evicted.
+    pub(super) fn copy_for_reading(&self) -> Self {
+        let residence = match &*self.residence.borrow() {
+            Residence::Evicted(live) => Residence::Evicted(live.clone()),
+            Residence::Loaded(columns, Some(_)) => Residence::Evicted(LiveSlots::from_subjects(&columns.subjects)),
+            Residence::Loaded(Columns { subjects, offsets, .. }, None) => {
+                let columns = Columns { subjects: subjects.clone(), offsets: offsets.clone(), links: Vec::new() };
+                Residence::Loaded(columns, None)
+            }
+        };
+        Self {
+            sparse: self.sparse.clone(),
+            summary: None,
+            has_file: self.has_file.clone(),
+            is_used: false.into(),
+            residence: residence.into(),
+            ..*self
+        }
+    }
+
     /// Computes the totals from the loaded index.
     pub(super) fn count_totals(&mut self) {
         let add = |(live, bytes), length| (live + 1, bytes + u64::from(length));

@@ -1,6 +1,7 @@
 //! Store tests, including a comparison with a map-based model.
 
 mod background;
+mod captures;
 mod eviction;
 mod many_subjects;
 mod page_files;
@@ -37,7 +38,11 @@ struct Model {
 
 #[derive(Debug, Clone)]
 enum Step {
-    Append { subject: u8, size: u16, headers: bool },
+    Append {
+        subject: u8,
+        size: u16,
+        headers: bool,
+    },
     Remove(u16),
     RemoveOldest(u8),
     RemoveBefore(u16),
@@ -47,6 +52,9 @@ enum Step {
     Clear,
     Checkpoint,
     Crash,
+    Capture,
+    /// Reads so many messages of the oldest capture.
+    ReadCapture(u8),
 }
 
 const SUBJECTS: [&str; 6] = ["a.x", "a.y", "b.x", "b.y.z", "c", "a.x.y"];
@@ -65,6 +73,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Clear),
         2 => Just(Step::Checkpoint),
         2 => Just(Step::Crash),
+        1 => Just(Step::Capture),
+        2 => (1..20_u8).prop_map(Step::ReadCapture),
     ];
     prop::collection::vec(step, 1..250)
 }
@@ -164,6 +174,7 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
     store.checkpoint(b"start").unwrap();
     let mut model = Model::default();
     let mut saved = model.clone();
+    let mut readers = captures::Readers::default();
     for step in steps {
         match *step {
             Step::Append { subject, size, headers } => {
@@ -226,13 +237,18 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
                 store = reopened;
                 store.set_compression(compress);
                 model = saved.clone();
+                readers = captures::Readers::default();
             }
+            Step::Capture => readers.begin(&mut store, &model),
+            Step::ReadCapture(count) => readers.read(&mut store, count.into()),
         }
         assert_eq!(store.check_invariants(), Ok(()), "after {step:?}");
         store.evict_indexes();
     }
     check(&mut store, &model);
     assert!(in_memory || store.checkpoint(b"").is_ok());
+    store.rewrite_all();
+    readers.finish(&mut store);
     store.rewrite_all();
     check(&mut store, &model);
 }

@@ -104,6 +104,7 @@ impl<B: BlockStorage> Stream<B> {
             late_ttls: Default::default(),
             backlog: Default::default(),
             reads: Default::default(),
+            captured_consumers: Default::default(),
             replay: Default::default(),
             was_converted: false,
             must_expire: false,

@@ -137,10 +137,15 @@ impl<B: BlockStorage> Stream<B> {
                 CommandV1::Reset(reset)
             }
             Command::SetState { name, state } => CommandV1::SetState(SetState { name, state }),
-            Command::EndBatch { remove, sources } => CommandV1::EndBatch(EndBatch {
-                remove: remove.iter().map(|range| [range.first, range.last]).collect(),
-                sources: sources.iter().map(|each| SourcePosition { source: each.source, seq: each.seq }).collect(),
-            }),
+            Command::EndBatch { remove, sources, dead_letters } => {
+                if let Err(error) = self.dead_letters.propose_restored(dead_letters, self.env.format(), out) {
+                    return out.responses.push((request_id, Err(error)));
+                }
+                CommandV1::EndBatch(EndBatch {
+                    remove: remove.iter().map(|range| [range.first, range.last]).collect(),
+                    sources: sources.iter().map(|each| SourcePosition { source: each.source, seq: each.seq }).collect(),
+                })
+            }
         };
         CommandRecord { process_id: self.env.setup().process_id, request_id, command }.propose(out);
     }
@@ -189,7 +194,12 @@ impl<B: BlockStorage> Stream<B> {
             CommandV1::DeleteConsumer(command) => command.apply(contents, ctx),
             CommandV1::Pause(command) => command.apply(contents, ctx),
             CommandV1::Reset(command) => command.apply(contents, ctx),
-            CommandV1::SetState(command) => command.apply(contents, ctx),
+            CommandV1::SetState(mut command) => {
+                if ctx.format.has(Rule::RESTORED_DEAD_LETTERS) {
+                    self.dead_letters.outbox().withdraw_from_backup(&command.name, &mut command.state);
+                }
+                command.apply(contents, ctx)
+            }
             CommandV1::EndBatch(command) => {
                 contents.set_loading(contents.loading().after_batch(), ctx.time_ns);
                 Ok(CommandReply::EndBatch(command.apply(&mut self.sourcing, contents)))

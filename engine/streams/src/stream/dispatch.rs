@@ -7,6 +7,7 @@ use crate::api::{Effects, Note};
 use crate::consumer::Ending;
 use crate::entry::InboundMessage;
 use crate::query::Freshness;
+use crate::retention::Loading;
 use crate::store::{BlockStorage, Unfinished};
 
 /// The kind of an inbound message, stored in the low four bits of its tag.
@@ -227,6 +228,15 @@ impl<B: BlockStorage> Stream<B> {
         self.env.is_leader() && !self.env.config().is_staged()
     }
 
+    /// Restored letters wait for the end of their restore, which may still fail.
+    #[inline]
+    fn dead_letters_due_ns(&self) -> i64 {
+        match self.contents.loading() {
+            Loading::Idle => self.dead_letters.outbox().due_ns(),
+            Loading::InBatch | Loading::BetweenBatches => i64::MAX,
+        }
+    }
+
     /// Runs the timers that are due. Call [`Stream::deliver`] afterwards.
     pub fn tick(&mut self, now_ns: i64, out: &mut Effects) {
         if self.contents.store().write_error().is_some()
@@ -245,8 +255,11 @@ impl<B: BlockStorage> Stream<B> {
             self.leader.propose_time(now_ns, out);
         }
         self.late_ttls.tick(now_ns, self.env.clock(), &mut self.contents, out);
+        let is_letter_due = self.dead_letters_due_ns() <= now_ns;
         let ctx = &mut self.env.context(out);
-        self.dead_letters.outbox_mut().tick(now_ns, self.contents.store_mut(), ctx);
+        if is_letter_due {
+            self.dead_letters.outbox_mut().tick(now_ns, self.contents.store_mut(), ctx);
+        }
         let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
         consumers.tick(&mut ctx);
     }
@@ -262,7 +275,7 @@ impl<B: BlockStorage> Stream<B> {
         }
         let expiry = self.expiry_due_ns().unwrap_or(Some(self.leader.expiry_load.due_ns()));
         let expiry = expiry.into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
-        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns());
+        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters_due_ns());
         let retry = retry.min(self.late_ttls.due_ns(self.env.clock()));
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
     }

@@ -27,6 +27,7 @@ mod api_reads;
 mod apply;
 mod backlog;
 mod block_plans;
+mod captures;
 mod checkpoint;
 mod clock;
 mod command_records;
@@ -93,6 +94,7 @@ pub struct Stream<B: BlockStorage> {
     late_ttls: late_ttls::LateTtls,
     backlog: backlog::Backlog,
     reads: reads::Reads,
+    captured_consumers: captures::CapturedConsumers,
     replay: replay::Replay,
     /// An entry has raised the format of earlier ones since the last `take_converted`.
     was_converted: bool,

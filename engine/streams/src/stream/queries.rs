@@ -8,7 +8,7 @@ use crate::api::{ApiError, ConsumerView, Effects, Query, QueryReply, StreamState
 use crate::backup::{push_entries, Sequences};
 use crate::entry::{records_of, InboundMessages, RecordKind};
 use crate::query::{stream_state, GetRequest, InfoDetails};
-use crate::store::{BlockStorage, Message, Step, Unreadable};
+use crate::store::{BlockStorage, Message, Moment, Step, Unreadable};
 
 impl<B: BlockStorage> Stream<B> {
     /// Runs a query of the control plane to its end. See also [`Stream::start_query`].
@@ -22,8 +22,15 @@ impl<B: BlockStorage> Stream<B> {
                 self.finish_lookup(self.message_lookup(request)?)?
             }
             Query::Config {} => QueryReply::Config(Box::new(self.config().clone())),
-            Query::Sequences { first, last, limit } => {
-                QueryReply::Sequences(Sequences::of_store(self.contents.store(), first, last, limit).encode())
+            Query::Sequences { first, last, limit, capture } => {
+                let moment = self.store_mut().moment(capture, first)?;
+                QueryReply::Sequences(Sequences::of_store(self.store(), moment, (first, last), limit).encode())
+            }
+            Query::Capture { id, with_consumers, subjects_filter } => {
+                self.finish_lookup(Lookup::Capture(self.begin_capture(id, subjects_filter, with_consumers)?))?
+            }
+            Query::CapturedConsumers { capture, limit } => {
+                QueryReply::CapturedConsumers(self.take_captured_consumers(capture, limit)?)
             }
             Query::Sources { like } => QueryReply::Sources(self.sourcing.views(like.as_ref(), now_ns)),
             Query::ConsumerStates { after, limit } => {
@@ -137,13 +144,26 @@ impl<B: BlockStorage> Stream<B> {
     /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
     /// an error, `out` holds the messages before the unreadable one.
     pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {
-        push_entries(self.contents.store_mut(), (from, to), bytes, Step::UNLIMITED, out)
+        push_entries(self.contents.store_mut(), Moment::Now, (from, to), bytes, Step::UNLIMITED, out)
     }
 
-    /// Like [`Stream::archive`], but also returns after one step, and if the next message is being loaded.
-    pub fn archive_step(&mut self, seqs: (u64, u64), bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {
+    /// Like [`Stream::archive`], but also returns after one step, and if the next message is being loaded. With a
+    /// `capture`, it reads the messages of that.
+    pub fn archive_step(
+        &mut self,
+        capture: Option<u64>,
+        seqs: (u64, u64),
+        bytes: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<u64, ApiError> {
+        let moment = self.store_mut().moment(capture, seqs.0)?;
         self.store().end_disk_wait();
         let step = self.store().begin_step(self.contents.step_work());
-        push_entries(self.contents.store_mut(), seqs, bytes, step, out)
+        Ok(push_entries(self.contents.store_mut(), moment, seqs, bytes, step, out)?)
+    }
+
+    /// Lets a capture give up its messages before `seq`.
+    pub fn pass_capture(&mut self, id: u64, seq: u64) {
+        self.store_mut().pass_capture(id, seq);
     }
 }

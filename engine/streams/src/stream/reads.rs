@@ -1,4 +1,4 @@
-//! Gets, stream info and the consumers of a backup, which continue over several steps if they are long.
+//! Gets, stream info and the captures of backups, which continue over several steps if they are long.
 //!
 //! No entry is applied while a read is unfinished, so its answer describes one moment. No read starts while an entry waits,
 //! so reads and entries take turns.
@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::captures::CaptureDraft;
 use super::Stream;
 use crate::api::{ApiError, ConsumerBackup, Effects, InfoRequest, Query, QueryReply, SavedPosition, StreamView};
 use crate::consumer::StateDraft;
@@ -30,6 +31,7 @@ pub(super) enum Lookup {
     Info(InfoRequest, InfoDetails),
     Message(GetRequest, MessageSearch),
     Consumers(ConsumerBackups),
+    Capture(CaptureDraft),
 }
 
 /// A copy of a direct get request, with the progress of its answer.
@@ -96,6 +98,12 @@ impl<B: BlockStorage> Stream<B> {
                 }
             }
             Query::ConsumerStates { after, limit } => Lookup::Consumers(ConsumerBackups::new(after, limit)),
+            Query::Capture { id, with_consumers, subjects_filter } => {
+                match self.begin_capture(id, subjects_filter, with_consumers) {
+                    Ok(draft) => Lookup::Capture(draft),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
             _ => return Some(self.query(query, now_ns)),
         };
         self.store().end_disk_wait();
@@ -133,6 +141,7 @@ impl<B: BlockStorage> Stream<B> {
                 Ok(search.answer(self.contents.store_mut(), request, step)?.map(QueryReply::Message))
             }
             Lookup::Consumers(page) => Ok(Ok(QueryReply::ConsumerStates(page.advance(self, step)?))),
+            Lookup::Capture(draft) => Ok(Ok(QueryReply::Capture(Box::new(self.advance_capture(draft, step)?)))),
         }
     }
 

@@ -5,18 +5,21 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import IO
 
+import msgspec
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
+from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request, parse_client
 from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
 from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
-from services.jetstream_node.backup.consumers import decode_configs, plan_restore
-from services.jetstream_node.backup.transfer import BackupTransfers
+from services.jetstream_node.backup.captures import Capture, take_capture
+from services.jetstream_node.backup.consumers import LettersStep, decode_configs, plan_restore
+from services.jetstream_node.backup.letters import check_letters
+from services.jetstream_node.backup.transfer import BackupTransfers, describe_state
 from services.jetstream_node.meta.entries import RecordBackup
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -31,9 +34,9 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_reserved_destination, is_too_long
 from services.shared.backup.archive import read_entry
+from services.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS, split_letters
 from services.shared.backup.requests import BackupAccounts
-from services.shared.engine import queries
-from services.shared.engine.queries import StreamState
+from services.shared.engine.queries import LetterBackup
 from services.shared.process.batches import for_each_batch
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.telemetry.log import Logger
@@ -90,29 +93,35 @@ class BackupHandlers:
             raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
         chunk_bytes = min(max(params.chunk_size or 128 << 10, 1 << 10), 1 << 20)
         window_bytes = min(max(params.window_size or 8 << 20, chunk_bytes), 32 << 20)
-        state = await self._query_readable_state(stream, request.read_scope)
+        capture = await self._capture_readable(stream, request.read_scope, with_consumers=not params.no_consumers)
         self._backups.send(
             request.account,
             stream,
-            state,
+            capture,
             client=parse_client(request.headers, account=request.account.name),
             deliver=deliver,
             chunk_bytes=chunk_bytes,
             window_bytes=window_bytes,
-            consumers=not params.no_consumers,
         )
-        return SnapshotStarted(stream.encoded_config, state)
+        return SnapshotStarted(capture.config, describe_state(capture))
 
-    async def _query_readable_state(self, stream: Stream, scope: ReadScope) -> StreamState:
-        """Return the state, whose last sequence ends the backup. Raise ApiError unless the user may read all of it."""
+    async def _capture_readable(self, stream: Stream, scope: ReadScope, *, with_consumers: bool) -> Capture:
+        """Capture a stream. Raise ApiError unless the user may read all of the capture."""
         if scope.is_unrestricted:
-            return (await self._store.query(stream.group, queries.InfoRequest())).state
+            return await take_capture(self._store, stream, with_consumers=with_consumers)
         scope.check_lookup(">")
-        view = await self._store.query(stream.group, queries.InfoRequest(subjects_filter=">"))
-        if view.total > view.limit:
-            scope.check_unrestricted(f"a snapshot of more than {view.limit} subjects")
-        await scope.check_subject_counts(view.state.subjects)
-        return replace(view.state, subjects=None)
+        capture = await take_capture(self._store, stream, with_consumers=with_consumers, subjects_filter=">")
+        try:
+            view = capture.stream.view
+            if view.total > view.limit:
+                scope.check_unrestricted(f"a snapshot of more than {view.limit} subjects")
+            if capture.stream.dead_letters:
+                scope.check_unrestricted("a snapshot with waiting dead letters")
+            await scope.check_subject_counts(view.state.subjects)
+        except ApiError:
+            capture.release()
+            raise
+        return capture
 
     async def restore(self, request: Request) -> RestoreStarted:
         """Start a restore and return the subject to which the client uploads the backup."""
@@ -212,9 +221,22 @@ class BackupHandlers:
         await for_each_batch(list(backup.consumers.items()), lambda batch: configs.update(decode_configs(batch)))
         for consumer in configs.values():
             check_restored_consumer(request, consumer)
+        await self._restore_letters(request, stream, backup.dead_letters)
         for phase in plan_restore(backup.consumers, configs, config, now=request.now):
             await self._rpc.call_side_by_side(stream.group, (map(messages.RestoreConsumer, steps) for steps in phase))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
+
+    async def _restore_letters(self, request: Request, stream: Stream, letters: list[LetterBackup]) -> None:
+        if not letters:
+            return
+        if self._meta.machine.store_format < LETTERS_FORMAT_MIN:
+            self._log.warn(f"JetStream restores stream '{request.account.name} > {stream.name}' {WITHOUT_LETTERS}")
+            return
+        check_restored_letters(request)
+        await for_each_batch(letters, check_letters)
+        for batch in split_letters(letters):
+            step = LettersStep(msgspec.to_builtins(batch))
+            await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
 
     async def _fetch_usage(self, account: Account) -> dict[int, int]:
         """Return the stored bytes, by group, of the streams that share a limit with the account."""

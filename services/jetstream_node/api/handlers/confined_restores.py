@@ -29,5 +29,15 @@ def check_restored_consumer(request: Request, config: ConsumerConfig) -> None:
         setting = "a deliver subject that is no inbox"
     else:
         return
-    cause = f'restoring a consumer with {setting} needs permission to publish to "$JS.API.STREAM.UPDATE.*"'
-    raise ApiError(ErrorCode.BAD_REQUEST, f"permissions violation: {cause}", code=_FORBIDDEN)
+    raise _build_refusal(f"a consumer with {setting}")
+
+
+def check_restored_letters(request: Request) -> None:
+    """Raise ApiError if the sender of a restore may not add dead letters, which can be for any stream."""
+    if _HEADER in request.headers:
+        raise _build_refusal("dead letters")
+
+
+def _build_refusal(restored: str) -> ApiError:
+    cause = f'restoring {restored} needs permission to publish to "$JS.API.STREAM.UPDATE.*"'
+    return ApiError(ErrorCode.BAD_REQUEST, f"permissions violation: {cause}", code=_FORBIDDEN)

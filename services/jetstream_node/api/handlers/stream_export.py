@@ -14,14 +14,15 @@ import msgspec
 import trio
 
 from services.jetstream_node.api.handlers.request import Binary, Request
-from services.jetstream_node.backup.consumer_reader import encode_export, read_saved_consumers
+from services.jetstream_node.backup.captures import Capture, confirm_leadership, take_capture
+from services.jetstream_node.backup.consumers import add_saved_consumers
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Stream
 from services.shared.backup.reader import BATCH_BYTES
 from services.shared.backup.requests import ExportRequest, Piece
 from services.shared.engine import queries
-from services.shared.engine.operations import Archive, ConfirmLeadership
+from services.shared.engine.operations import Archive, ReleaseCapture
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -47,7 +48,7 @@ class _Held(NamedTuple):
 
 
 class ExportHandler:
-    """Keeps no state between requests, except for a response that exceeds `max_payload`."""
+    """Keeps a response that exceeds `max_payload` between requests. The stream worker keeps the captures."""
 
     def __init__(self, store: WorkerClient, *, max_payload: Callable[[], int]) -> None:
         self._store = store
@@ -82,26 +83,70 @@ class ExportHandler:
         return Binary(msgspec.msgpack.encode(piece))
 
     async def _read(self, stream: Stream, params: ExportRequest) -> _Page:
-        store, group = self._store, stream.group
-        if len(stream.assignment.hosts) > 1:
-            await store.operate(ConfirmLeadership(group))  # a deposed leader would miss messages and deletions
+        match params.view:
+            case "capture":
+                capture = await take_capture(self._store, stream, with_consumers=params.with_consumers)
+                return _Page(await _encode_head(stream, capture, capture_id=capture.id))
+            case "consumers":
+                capture = await take_capture(self._store, stream, with_consumers=True)
+                try:
+                    return _Page(await _encode_head(stream, capture, capture_id=0))
+                finally:
+                    capture.release()
+            case "captured_messages":
+                return await self._read_messages(stream, params, capture=params.capture)
+            case "captured_sequences":
+                return await self._list_sequences(stream, params, capture=params.capture)
+            case "release":
+                await self._store.operate(ReleaseCapture(stream.group, params.capture))
+                return _Page(b"")
+            case _:
+                return await self._read_present(stream, params)
+
+    async def _read_present(self, stream: Stream, params: ExportRequest) -> _Page:
+        await confirm_leadership(self._store, stream)
         if params.view == "messages":
-            chunk = await store.operate(Archive(group, params.first, params.last, BATCH_BYTES))
-            return _Page(chunk.data, chunk.next_seq)
-        if params.view == "checksum":
-            crc, next_seq = params.crc, params.first
-            for _ in range(CHECKSUM_READS_MAX):
-                chunk = await store.operate(Archive(group, next_seq, params.last, CHECKSUM_READ_BYTES))
-                crc, next_seq = zlib.crc32(chunk.data, crc), chunk.next_seq
-                if not next_seq:
-                    break
-            return _Page(b"%d" % crc, next_seq)
+            return await self._read_messages(stream, params, capture=None)
         if params.view == "sequences":
-            return _Page(await store.query(group, queries.Sequences(params.first, params.last, SEQUENCES_PER_PAGE)))
-        head: dict[str, object] = {"config": stream.encoded_config, "created": stream.created}
-        # Positions come first, so that none is ahead of the state.
-        saved = await read_saved_consumers(store, group) if params.view == "consumers" else None
-        if saved is not None:
-            head["sources"] = {str(each.index): each.seq for each in await store.query(group, queries.Sources())}
-        head["state"] = (await store.query(group, queries.InfoRequest())).state
-        return _Page(encode_json(head) if saved is None else await encode_export(encode_json(head), saved))
+            return await self._list_sequences(stream, params, capture=None)
+        if params.view == "checksum":
+            return await self._compute_checksum(stream, params)
+        state = (await self._store.query(stream.group, queries.InfoRequest())).state
+        return _Page(encode_json({"config": stream.encoded_config, "created": stream.created, "state": state}))
+
+    async def _read_messages(self, stream: Stream, params: ExportRequest, *, capture: int | None) -> _Page:
+        read = Archive(stream.group, params.first, params.last, BATCH_BYTES, capture, params.passed_seq)
+        chunk = await self._store.operate(read)
+        return _Page(chunk.data, chunk.next_seq)
+
+    async def _list_sequences(self, stream: Stream, params: ExportRequest, *, capture: int | None) -> _Page:
+        query = queries.Sequences(params.first, params.last, SEQUENCES_PER_PAGE, capture)
+        return _Page(await self._store.query(stream.group, query))
+
+    async def _compute_checksum(self, stream: Stream, params: ExportRequest) -> _Page:
+        crc, next_seq = params.crc, params.first
+        for _ in range(CHECKSUM_READS_MAX):
+            read = Archive(stream.group, next_seq, params.last, CHECKSUM_READ_BYTES, capture=None, passed_seq=0)
+            chunk = await self._store.operate(read)
+            crc, next_seq = zlib.crc32(chunk.data, crc), chunk.next_seq
+            if not next_seq:
+                break
+        return _Page(b"%d" % crc, next_seq)
+
+
+async def _encode_head(stream: Stream, capture: Capture, *, capture_id: int) -> bytes:
+    """Encode all of a capture except its messages."""
+    saved, captured = await capture.take_consumers(), capture.stream
+
+    def encode() -> bytes:
+        head = {
+            "config": capture.config,
+            "created": stream.created,
+            "state": captured.view.state,
+            "sources": {str(index): seq for index, seq in enumerate(captured.source_seqs)},
+            "dead_letters": captured.dead_letters,
+            "capture": capture_id,
+        }
+        return add_saved_consumers(encode_json(head), saved)
+
+    return await trio.to_thread.run_sync(encode)

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
+from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
 from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Empty
 from services.jetstream_node.backup.adaptation import fit_replicas
 from services.jetstream_node.backup.consumers import build_position_step
+from services.jetstream_node.backup.letters import check_letters
 from services.jetstream_node.backup.loader import check_batch_size, load_batch
 from services.jetstream_node.consumers.validation import normalize_restored
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
@@ -53,6 +54,10 @@ class ImportHandler:
             raise ApiError(ErrorCode.UNAVAILABLE, "the previous batch is missing; send this one again after it")
         removed = [SequenceRange(*each) for each in batch.remove]
         loaded = await load_batch(self._store, stream, batch.entries, removed, is_granted=request.is_granted)
+        if batch.dead_letters:
+            check_restored_letters(request)
+            check_letters(batch.dead_letters)
+            await self._store.execute(stream.group, EndBatch(dead_letters=batch.dead_letters))
         for name, config in batch.definitions.items():
             await self._define_consumer(request, stream, name, config)
         for name, state in batch.consumers.items():

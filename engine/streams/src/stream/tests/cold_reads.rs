@@ -303,7 +303,7 @@ fn backups_and_snapshots() {
     check("backup", |Leader { stream, cache, .. }| {
         let (mut next_seq, mut archive) = (1, Vec::new());
         while next_seq > 0 {
-            next_seq = stream.archive_step((next_seq, u64::MAX), usize::MAX, &mut archive).unwrap();
+            next_seq = stream.archive_step(None, (next_seq, u64::MAX), usize::MAX, &mut archive).unwrap();
             cache.finish_loads();
         }
         archive

@@ -228,6 +228,34 @@ fn backup_lists_waiting_letters_as_unacknowledged() {
 }
 
 #[test]
+fn restored_letters_are_sent_once_after_the_restore() {
+    let mut saved = origin("limits", &["1", "2", "3"]);
+    respond(&mut saved, 1, "+TERM why");
+    respond(&mut saved, 2, "+TERM");
+    saved.run();
+    saved.command(json!({"delete_message": {"seq": 1, "no_erase": true}})).unwrap();
+    let letters = saved.query(json!({"capture": {"id": 1, "with_consumers": true}}))["dead_letters"].take();
+    let state = saved.query(json!({"captured_consumers": {"capture": 1, "limit": 1}}))[0]["state"].take();
+    let (mut restored, mut target) = (start("S", json!({})), start("D", json!({})));
+    let mut entries = Vec::new();
+    saved.stream.archive_step(Some(1), (1, 3), usize::MAX, &mut entries).unwrap();
+    restored.command(create_consumer()).unwrap();
+    restored.stream.restore_messages(&entries, &mut restored.out);
+    for _repeated in 0..2 {
+        restored.command(json!({"end_batch": {"dead_letters": letters}})).unwrap();
+    }
+    restored.command(json!({"set_state": {"name": "c", "state": state}})).unwrap();
+    let mut restored = restart(restored);
+    exchange(&mut restored, &mut target);
+    assert_eq!(target.stored(), []);
+    restored.command(json!({"end_batch": {}})).unwrap();
+    exchange(&mut restored, &mut target);
+    assert_eq!(target.stored(), [(1, "1".into()), (2, "2".into())]);
+    assert!(target.headers(1).contains("Reason: terminated\r\nNatsfleet-Dead-Letter-Detail: why"));
+    assert_eq!(restored.query(json!({"consumer": {"name": "c"}}))["num_ack_pending"], 1);
+}
+
+#[test]
 fn settings_take_effect_with_format_2() {
     let mut source = origin("workqueue", &["1", "2"]);
     source.advance(SECOND);
