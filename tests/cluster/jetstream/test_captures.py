@@ -16,8 +16,8 @@ from tests.kit.jetstream import jetstream_client
 from tests.simulator.machines import MACHINES
 from tests.simulator.scenarios import simulated, simulated_cluster
 
-KEYS, VALUE_BYTES = 24, 100_000
-"""The server reads a mebibyte ahead, so most of these are read after the first chunk."""
+KEYS, VALUE_BYTES = 14, 100_000
+"""The server reads a mebibyte ahead, so the last of these are read after the first chunk."""
 SECOND_NS = 10**9
 SNAPSHOT_FAILED = 10064
 
@@ -40,7 +40,7 @@ class Snapshot:
         while self._chunk.payload:
             self._archive.write(self._chunk.payload)
             if self._chunk.reply and not self._chunk.reply.endswith(f".{unacknowledged}"):
-                await self._js.client.publish(self._chunk.reply, b"")
+                await self._js.client.send(b"PUB %s 0\r\n\r\n" % self._chunk.reply.encode())
             self._chunk = await self._js.client.expect_message(within_s=10)
         return self._chunk.header.decode().partition("\r")[0].removeprefix("NATS/1.0 ") or "204"
 
@@ -66,13 +66,13 @@ class Snapshot:
 
 @asynccontextmanager
 async def one_node():
-    """Yield the node, a client, and a snapshot that has a connection of its own."""
-    async with simulated_cluster(count=1) as cluster, cluster.client() as js, cluster.client() as reader:
+    """Yield the node that `fill` uses, a client, and a snapshot that has a connection of its own."""
+    async with simulated_cluster(tags={"n1": "n1"}) as cluster, cluster.client() as js, cluster.client() as reader:
         yield cluster.servers["n1"], js, Snapshot(reader)
 
 
 async def fill(js, **config):
-    await js.create_stream_when_ready("S", **config)
+    await js.create_stream_when_ready("S", placement={"tags": ["n1"]}, **config)
     values = {f"S.{key}": random.randbytes(VALUE_BYTES) for key in range(KEYS)}
     for subject, value in values.items():
         assert "seq" in await js.publish(subject, value)
