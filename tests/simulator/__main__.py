@@ -34,6 +34,7 @@ ARGUMENTS = """\
   FREE_BYTES    what the fault leaves of the disk's space
   OFFSET_S      the clock's error in whole seconds, which may be negative
   COUNT         the number of messages or requests
+  QOS           1 or 2
   SEQ           a message's sequence
   VARIANT       it draws the damage, or the requests
 

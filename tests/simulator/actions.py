@@ -10,6 +10,7 @@ from tests.kit.jetstream_clusters import node_names
 from tests.simulator.backups import Backups
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import LEADER_OF, META_NAME
+from tests.simulator.devices import Devices
 from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import is_action
@@ -29,7 +30,7 @@ class Action(NamedTuple):
 
 ACTIONS = {
     name.replace("_", "-"): Action(owner, method, list(inspect.signature(method).parameters.values())[1:])
-    for owner in (Faults, Changes, Placement, Ledger, Backups, Tenant)
+    for owner in (Faults, Changes, Placement, Ledger, Devices, Backups, Tenant)
     for name, method in vars(owner).items()
     if is_action(method)
 }
@@ -99,4 +100,10 @@ def _to_offset(text: str) -> int:
     return int(text)
 
 
-_NUMBERS = {"float": _to_seconds, "int": _to_count, "Offset": _to_offset}
+def _to_qos(text: str) -> int:
+    if text not in ("1", "2"):
+        raise ValueError(text)
+    return int(text)
+
+
+_NUMBERS = {"float": _to_seconds, "int": _to_count, "Offset": _to_offset, "Qos": _to_qos}

@@ -17,7 +17,7 @@ from tests.faults.history.records import Stream
 from tests.kit.jetstream import JetStreamClient, jetstream_client
 from tests.kit.jetstream_clusters import ENCRYPTED_NODE, FAST_PING_CONFIG, node_names
 from tests.simulator.marks import LeftOutError
-from tests.simulator.nodes import ROUTE_PORT, Node, Surroundings
+from tests.simulator.nodes import MQTT_PORT, ROUTE_PORT, Node, Surroundings
 from tests.simulator.scripts import Script
 from tests.simulator.streams import SYNC_INTERVAL_S, Setting, configure
 
@@ -55,8 +55,9 @@ class Cluster:
         tags = ", ".join(name if name == node.name else f"not-{name}" for name in self.servers)
         interval = choose(Setting.NODE_INTERVAL, f'sync_interval: "{SYNC_INTERVAL_S}s"')
         pool = choose(Setting.ONE_ROUTE, "pool_size: 1")
+        mqtt = choose(Setting.MQTT, f'mqtt {{ listen: "{node.host}:{MQTT_PORT}" }}')
         return f"""
-            server_tags: [{tags}]
+            {mqtt}server_tags: [{tags}]
             jetstream {{ {self._keys.get(node.name, "")}{interval}store_dir: "{node.directory}" }}
             cluster {{ {FAST_PING_CONFIG}{pool}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
             fleet {{ stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}

@@ -6,25 +6,24 @@ import json
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
 from tests.faults.history.clients import CONNECTION_ERRORS, Recorder
-from tests.faults.history.records import NEVER, Request, Stream
+from tests.faults.history.records import NEVER, FaultKind, Request, Stream
 from tests.faults.history.streams import list_subjects
 from tests.kit.eventually import every
 from tests.kit.jetstream import JetStreamClient, header_block
 from tests.simulator.cluster import TIMEOUT_S, Cluster
+from tests.simulator.devices import MqttPublish
 from tests.simulator.marks import LeftOutError, action
 from tests.simulator.nodes import Node
-from tests.simulator.streams import ARCHIVE, LEDGER, MIRROR, Scaled
+from tests.simulator.streams import ARCHIVE, LEDGER, MIRROR, SIZE_LIMIT, Scaled
 from tests.simulator.waivers import Waivers
 
 CONSUMER = "WORKER"
 PULL_INTERVAL_S = 0.5
-SIZE_LIMIT = 10_000
-"""Each update lowers the limit on the size of a message by one byte, so a publish shows which one is enforced."""
 _NEVER_STORED = header_block("Nats-Expected-Last-Sequence: 999999999")
 _PULL = json.dumps({"batch": 100, "no_wait": True}).encode()
 _CONFIGS = {
@@ -42,16 +41,24 @@ class _Revision:
     succeeded_at: float = NEVER
 
 
+class _Stored(NamedTuple):
+    """A device repeats a message under the same number, so the stream can have it at several sequences."""
+
+    number: int
+    seq: int
+
+
 class Ledger:
     def __init__(self, cluster: Cluster, recorder: Recorder, waivers: Waivers) -> None:
         self._cluster, self._recorder, self._waivers = cluster, recorder, waivers
         self._revisions = [_Revision(0, 0)]
         self._config: dict[str, Any] = {}
         """The configuration in the latest response."""
-        self._delivered: set[int] = set()
-        self._confirmed_at: dict[int, float] = {}
+        self._delivered: dict[int, set[int]] = {}
+        """The sequences at which the consumer has found each message."""
+        self._confirmed_at: dict[_Stored, float] = {}
         """When the ack of each message was confirmed."""
-        self._repeated: dict[int, float] = {}
+        self._repeated: dict[_Stored, float] = {}
         """The same for the messages that were delivered again afterwards."""
         self._undone: list[str] = []
         self.may_have_lost_tail = False
@@ -148,10 +155,11 @@ class Ledger:
         while pull or unconfirmed:
             message = await js.client.expect_message()
             if message.payload:
-                self._delivered.add(number := int(message.payload))
-                if self._confirmed_at.get(number, NEVER) < pulled_at:
-                    self._repeated[number] = self._confirmed_at[number]
-                unconfirmed[await js.send(message.reply, b"+ACK")] = number
+                stored = _Stored(int(message.payload), seq=int(message.reply.split(".")[-4]))
+                self._delivered.setdefault(stored.number, set()).add(stored.seq)
+                if self._confirmed_at.get(stored, NEVER) < pulled_at:
+                    self._repeated[stored] = self._confirmed_at[stored]
+                unconfirmed[await js.send(message.reply, b"+ACK")] = stored
             elif message.subject == pull:
                 pull = ""
             elif (acked := unconfirmed.pop(message.subject, None)) is not None and not message.header:
@@ -164,8 +172,8 @@ class Ledger:
         if stream != LEDGER:
             return
         self.may_have_lost_tail = True
-        self._confirmed_at = {number: at for number, at in self._confirmed_at.items() if at < since}
-        self._repeated = {number: at for number, at in self._repeated.items() if at < since}
+        self._confirmed_at = {stored: at for stored, at in self._confirmed_at.items() if at < since}
+        self._repeated = {stored: at for stored, at in self._repeated.items() if at < since}
 
     def list_acknowledged(self) -> list[Request]:
         return [each for each in self._recorder.history.requests if each.stream == LEDGER and each.has_succeeded]
@@ -180,9 +188,20 @@ class Ledger:
 
     def list_failures(self) -> Iterator[str]:
         yield from self._undone
-        for number in self._repeated:
-            yield f"{LEDGER.name}: message #{number} was delivered after its confirmed ack"
+        for stored in self._repeated:
+            yield f"{LEDGER.name}: message #{stored.number} was delivered after its confirmed ack"
+        for number, seqs in self._delivered.items():
+            if len(seqs) > 1 and not self._may_be_stored_twice(self._recorder.history.requests[number]):
+                yield f"{LEDGER.name}: message #{number} is stored at the sequences {sorted(seqs)}"
         by_seq: dict[int, Request] = {}
         for message in self.list_acknowledged():
-            if (first := by_seq.setdefault(message.seq, message)) is not message:
+            # A PUBACK has no sequence.
+            if message.seq and (first := by_seq.setdefault(message.seq, message)) is not message:
                 yield f"{LEDGER.name}: messages #{first.number} and #{message.number} have the sequence {message.seq}"
+
+    def _may_be_stored_twice(self, message: Request) -> bool:
+        """The ID of a QoS 2 message is forgotten with the end of the log, or when a clock ends the duplicate window."""
+        if not isinstance(message.operation, MqttPublish):
+            return False
+        has_fast_clock = any(fault.kind == FaultKind.CLOCK_FORWARD for fault in self._recorder.history.faults)
+        return message.operation.qos == 1 or self.may_have_lost_tail or has_fast_clock

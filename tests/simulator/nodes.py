@@ -17,6 +17,7 @@ import trio
 from services.jetstream_node.main_loop import JetStreamService
 from services.jetstream_node.resources import open_resources
 from services.jetstream_node.wiring import Core
+from services.router.config.compiler import enabled_cluster, enabled_mqtt
 from services.router.server import serve
 from services.router.startup import ENTROPY_BYTES, build_core
 from services.shared.config.flags.overrides import FlagOverrides
@@ -26,7 +27,14 @@ from services.shared.engine.native import ForwardingEngine
 from services.shared.process import control
 from services.shared.process.control import ChannelClosedError, ControlChannel, create_logger
 from services.shared.process.node_identity import make_identity
-from services.shared.process.role_plan import CLUSTER_LISTENER, JETSTREAM_ROLE, NATS_LISTENER, ROUTER_ROLE, RolePlan
+from services.shared.process.role_plan import (
+    CLUSTER_LISTENER,
+    JETSTREAM_ROLE,
+    MQTT_LISTENER,
+    NATS_LISTENER,
+    ROUTER_ROLE,
+    RolePlan,
+)
 from services.shared.role_link.fd_passing import RENDEZVOUS, make_rendezvous
 from services.supervisor.node.roles import ROLES
 from tests.simulator.log import Log
@@ -37,6 +45,7 @@ from tests.simulator.processes import Machine, Process, Scheduler
 
 CLIENT_PORT = 4222
 ROUTE_PORT = 6222
+MQTT_PORT = 1883
 MEMORY_BYTES = 4 << 30
 ROLE_NAMES = (ROUTER_ROLE, JETSTREAM_ROLE)
 _STOP_GRACE_NS = {role.name: role.stop_grace_ns for role in ROLES}
@@ -59,6 +68,16 @@ class Role:
     is_ready: bool = False
     has_finished: trio.Event = field(default_factory=trio.Event)
     has_ended: trio.Event = field(default_factory=trio.Event)
+
+
+def _list_ports(options: Options) -> dict[str, int]:
+    """Each listener has its usual port, whichever the configuration names."""
+    ports = {NATS_LISTENER: CLIENT_PORT}
+    if enabled_cluster(options):
+        ports[CLUSTER_LISTENER] = ROUTE_PORT
+    if enabled_mqtt(options):
+        ports[MQTT_LISTENER] = MQTT_PORT
+    return ports
 
 
 class Node:
@@ -113,23 +132,26 @@ class Node:
         self._incarnations.clear()
         self._lines.clear()
         self._is_stopping, self.has_lost_power = False, trio.Event()
-        self._network.bind(self.interface, CLIENT_PORT)
-        self._network.bind(self.interface, ROUTE_PORT).listen()
+        self._ports = _list_ports(self.options)
+        for listener, port in self._ports.items():
+            bound = self._network.bind(self.interface, port)
+            # The router of a cluster opens the clients' ports itself, once it is ready.
+            if listener not in (NATS_LISTENER, MQTT_LISTENER) or CLUSTER_LISTENER not in self._ports:
+                bound.listen()
         for name in ROLE_NAMES:
             self.start_role(name)
 
     def start_role(self, name: str) -> None:
         ours, theirs = socket.socketpair()
-        ports = {NATS_LISTENER: CLIENT_PORT, CLUSTER_LISTENER: ROUTE_PORT}
         sockets = {RENDEZVOUS: os.dup(self._rendezvous[name])}
         if name == ROUTER_ROLE:
-            sockets |= {key: self.interface.listeners[port].dup().detach() for key, port in ports.items()}
+            sockets |= {key: self.interface.listeners[port].dup().detach() for key, port in self._ports.items()}
         plan = RolePlan(
             role=name,
             options=self.options,
             identity=self._identity,
             sockets=sockets,
-            ports=ports,
+            ports=self._ports,
             control=theirs.detach(),
             node_pid=os.getpid(),
             started_ns=self._started_ns,

@@ -13,6 +13,7 @@ from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
 from tests.simulator.actions import ACTIONS, list_names
 from tests.simulator.cluster import LEADER_OF, META_NAME
+from tests.simulator.devices import Devices
 from tests.simulator.faults import Faults
 from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.streams import BACKUP, COPIES, LEDGER, Setting
@@ -22,7 +23,7 @@ ROUND_TRIPS_S = 0.005
 """About as long as a change takes."""
 GAPS_S = (0.003, 0.03, 0.3, 1, 3)
 """The distance between two steps lies between one round trip and one election."""
-_SETTING_ODDS = {Setting.ONE_ROUTE: 0.8, Setting.FREQUENT_CHECKPOINTS: 0.4, Setting.ENCRYPTION: 0.3}
+_SETTING_ODDS = {Setting.ONE_ROUTE: 0.8, Setting.FREQUENT_CHECKPOINTS: 0.4, Setting.ENCRYPTION: 0.3, Setting.MQTT: 0.3}
 _OTHER_SETTING_ODDS = 0.12
 _LOSSES_OF_A_NODE = ("wipe", "damage", "damage-running", "remove-node")
 """These come directly after a check, when every replicated stream has two other copies."""
@@ -30,6 +31,7 @@ _WEIGHTS = {
     "restore": 6,
     "scale": 6,
     "update": 4,
+    "publish-mqtt": 4,
     "cancel-move": 3,
     "move": 2,
     "purge": 2,
@@ -44,7 +46,10 @@ _COSTLY = ("use-api", "publish-large")
 def draw_script(seed: int) -> Script:
     rng = random.Random(seed)
     settings = tuple(each for each in Setting if rng.random() < _SETTING_ODDS.get(each, _OTHER_SETTING_ODDS))
-    script = Script(seed, rng.choice((3, 3, 3, 4, 5)), _draw_streams(rng), settings, ())
+    nodes, streams = rng.choice((3, 3, 3, 4, 5)), _draw_streams(rng)
+    if LEDGER not in streams:
+        settings = tuple(each for each in settings if each != Setting.MQTT)
+    script = Script(seed, nodes, streams, settings, ())
     steps = _Planner(rng, script).draw_round()
     while rng.random() < 0.15:
         steps += [Step(0, CHECK), *_Planner(rng, script).draw_round()]
@@ -98,6 +103,8 @@ class _Planner:
     def _is_possible(self, action: str) -> bool:
         if action == "purge-account":
             return all(stream in STREAMS for stream in self._script.streams)
+        if ACTIONS[action].owner is Devices:
+            return Setting.MQTT in self._script.settings
         has_streams = all(list_names(each, self._script) != [] for each in ACTIONS[action].parameters)
         return has_streams and action not in _LOSSES_OF_A_NODE
 
@@ -148,6 +155,7 @@ class _Planner:
             "free_bytes": (0, 64 << 10, 4 << 20),
             "offset_s": (-YEAR_S, -10, 10, YEAR_S),
             "count": (5, 40),
+            "qos": (1, 2),
             "seq": range(1, 20),
             "replicas": (1, 1, 2, 3, 3, self._script.nodes),
             "variant": range(10**6),

@@ -18,6 +18,7 @@ from tests.simulator import leftovers
 from tests.simulator.backups import Backups
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import TENANT_ACCOUNT, TENANT_USER, TIMEOUT_S, Cluster
+from tests.simulator.devices import STREAMS_OF_MQTT, Devices
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import Failure
 from tests.simulator.streams import BACKUP, COPIES, LEDGER, MIRROR
@@ -36,6 +37,7 @@ class Recovery:
     clients: Mapping[str, Client]
     changes: Changes
     ledger: Ledger
+    devices: Devices
     backups: Backups
     tenant: Tenant
     first_tasks: Counter[str] | None = None
@@ -114,11 +116,20 @@ class Recovery:
 
         await _wait(f"{name} to enforce its configuration", partial(ledger.check_revision, via))
         await _wait(f"{name} to work", find_problem)
+        if self.devices.by_node:
+            await self._check_devices(via)
         messages = ledger.list_acknowledged()
         await _wait(f"the consumer of {name} to get these messages", partial(ledger.list_undelivered, messages))
         for copy in COPIES:
             if copy.name in self.cluster.streams:
                 await _wait(f"{copy.name} to have these messages", partial(find_uncopied, copy))
+
+    async def _check_devices(self, via: str) -> None:
+        for node in self.devices.by_node:
+            await _wait(f"the MQTT device of {node} to work", partial(self.devices.find_problem, node))
+        for name in STREAMS_OF_MQTT:
+            await _wait(f"{name} to work", partial(self._find_placement_problem, name, via))
+        await _wait(f"{LEDGER.name} to be read", partial(self._find_read_problem, LEDGER, via))
 
     async def _check_tenant(self, via: str) -> None:
         async def list_streams() -> list[str]:

@@ -59,6 +59,8 @@ def parse_script(text: str) -> Script:
     if LEDGER not in streams and any(stream in COPIES for stream in streams):
         raise ValueError(f"{' and '.join(each.name for each in COPIES)} need the stream {LEDGER.name}")
     settings = _take_list(lines, "settings", {each.value: each for each in Setting})
+    if Setting.MQTT in settings and LEDGER not in streams:
+        raise ValueError(f"the setting {Setting.MQTT.value} needs the stream {LEDGER.name}")
     return Script(int(numbers[1]), int(numbers[2]), streams, settings, tuple(map(_parse_step, lines)))
 
 

@@ -11,6 +11,8 @@ from tests.faults.history.streams import STREAMS
 
 LEDGER = Stream("LEDGER")
 """Nothing is removed from it, while it is updated, scaled and moved. It has a pull consumer."""
+SIZE_LIMIT = 10_000
+"""The ledger's first limit on the size of a message. Each update lowers it by one, so a publish shows which is enforced."""
 MIRROR = Stream("MIRROR")
 ARCHIVE = Stream("ARCHIVE")
 """Its source is the ledger."""
@@ -46,6 +48,8 @@ class Setting(Enum):
     """The route pool has one connection, besides that of the system account."""
     FREQUENT_CHECKPOINTS = "frequent-checkpoints"
     """The meta group keeps a short log, so a node that returns needs a snapshot."""
+    MQTT = "mqtt"
+    """Each node has an MQTT device, which publishes into the ledger."""
 
 
 def configure(stream: Stream, settings: Collection[Setting]) -> Stream:

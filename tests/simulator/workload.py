@@ -17,6 +17,7 @@ from tests.simulator.actions import ACTIONS, convert_arguments
 from tests.simulator.backups import Backups
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import Cluster
+from tests.simulator.devices import Devices, MqttPublish
 from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import LeftOutError
@@ -28,6 +29,7 @@ from tests.simulator.tenant import Tenant
 from tests.simulator.waivers import Waivers
 
 PUBLISH_INTERVAL_S = 0.2
+MQTT_SHARE = 0.6
 LEFT_OUT = "left out: "
 
 
@@ -38,7 +40,8 @@ class Workload:
         self._clients = clients = {name: Client(cluster, name, recorder) for name in cluster.servers}
         self._waivers = waivers = Waivers(cluster, recorder)
         self._ledger, self._backups = Ledger(cluster, recorder, waivers), Backups(cluster, recorder)
-        checked = Changes(cluster, clients, recorder), self._ledger, self._backups, Tenant(cluster)
+        self._devices = Devices(cluster, recorder)
+        checked = Changes(cluster, clients, recorder), self._ledger, self._devices, self._backups, Tenant(cluster)
         self._recovery = Recovery(cluster, clients, *checked)
         owners = Faults(cluster, recorder, waivers), Placement(cluster, waivers), *checked
         self._owners = {type(owner): owner for owner in owners}
@@ -49,7 +52,7 @@ class Workload:
         for node in self._cluster.servers.values():
             node.start()
         await self._recovery.create_streams(self._draw_node())
-        for client in self._clients.values():
+        for client in (*self._clients.values(), *self._devices.by_node.values()):
             background.start_soon(client.run)
         if LEDGER in self._script.streams:
             background.start_soon(self._ledger.consume, self._draw_node())
@@ -103,7 +106,11 @@ class Workload:
             return
         async for _ in every(PUBLISH_INTERVAL_S):
             stream = self._rng.choice(streams)
-            await self._clients[self._draw_node()].send(stream, Publish(self._rng.choice(list_subjects(stream))))
+            node, subject = self._draw_node(), self._rng.choice(list_subjects(stream))
+            if stream == LEDGER and self._devices.by_node and self._rng.random() < MQTT_SHARE:
+                await self._devices.by_node[node].send(stream, MqttPublish(subject, qos=self._rng.choice((1, 2))))
+            else:
+                await self._clients[node].send(stream, Publish(subject))
 
     def _draw_node(self) -> str:
         return self._rng.choice(list(self._clients))
