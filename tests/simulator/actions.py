@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from tests.kit.jetstream_clusters import node_names
 from tests.simulator.backups import Backups
 from tests.simulator.changes import Changes
-from tests.simulator.cluster import LEADER_OF, META_NAME
+from tests.simulator.cluster import FOLLOWERS, LEADER_OF, META_NAME
 from tests.simulator.devices import Devices
 from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
@@ -44,7 +44,8 @@ def list_names(parameter: inspect.Parameter, script: Script) -> list[str] | None
     """Return the nodes or streams of a script that suit a parameter, or None if it takes a number."""
     if parameter.annotation == "Node":
         groups = [META_NAME, *(stream.name for stream in script.streams)]
-        return [*node_names(script.nodes), *(LEADER_OF + name for name in groups)]
+        followers = [LEADER_OF + stream.name + place for stream in script.streams for place in FOLLOWERS]
+        return [*node_names(script.nodes), *(LEADER_OF + name for name in groups), *followers]
     if parameter.annotation in SUITABLE:
         return [stream.name for stream in script.streams if stream in SUITABLE[parameter.annotation]]
     return None

@@ -25,6 +25,8 @@ TIMEOUT_S = 2.0
 ACCOUNT, TENANT_ACCOUNT, TENANT_USER = "APP", "TENANT", "tenant"
 LEADER_OF, META_NAME = "@", "meta"
 """A script names a leader as `@ORDERS` or `@meta`."""
+FOLLOWERS = ("/1", "/2")
+"""`@ORDERS/1` is the first of the other nodes that host the stream."""
 SHORT_META_LOG = 3
 
 
@@ -82,18 +84,31 @@ class Cluster:
         return {"name": stream.name, "num_replicas": 3, "allow_direct": True, **stream.overrides}
 
     def find(self, name: str) -> Node | Stream:
-        """Resolve a name of a script. Of two nodes that consider themselves leader, the later term counts."""
+        """Resolve a name of a script."""
         if not name.startswith(LEADER_OF):
             return self.servers.get(name) or self.streams[name]
+        group, _, place = name.removeprefix(LEADER_OF).partition("/")
+        leader = self._find_leader(group)
+        if not place:
+            return leader
+        hosts = leader.jetstream.meta.machine.assignments[ACCOUNT, group].hosts
+        others = [node for node in self.servers.values() if node is not leader]
+        followers = [node for node in others if node.jetstream.leaders.local_id in hosts]
+        if len(followers) < int(place):
+            raise LeftOutError(f"{group} has {len(followers)} follower(s)")
+        return followers[int(place) - 1]
+
+    def _find_leader(self, name: str) -> Node:
+        """Of two nodes that consider themselves leader, the later term counts."""
         terms: dict[Node, int] = {}
         for node in self.servers.values():
             if JETSTREAM_ROLE in node.roles and (core := node.jetstream):
-                assignment = core.meta.machine.assignments.get((ACCOUNT, name[1:]))
-                group = META if name[1:] == META_NAME else assignment and assignment.group
+                assignment = core.meta.machine.assignments.get((ACCOUNT, name))
+                group = META if name == META_NAME else assignment and assignment.group
                 if group is not None and core.leaders.is_leader(group):
                     terms[node] = core.leaders.term(group)
         if not terms:
-            raise LeftOutError(f"{name[1:]} has no leader")
+            raise LeftOutError(f"{name} has no leader")
         return max(terms, key=terms.__getitem__)
 
     def client(self, name: str, user: str = "app") -> AbstractAsyncContextManager[JetStreamClient]:

@@ -6,10 +6,13 @@ import random
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import trio
 
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from services.shared.system.removal import Removal
+from services.tools.removal import remove_nodes
 from tests.faults.history.clients import Recorder
 from tests.faults.history.records import Fault, FaultKind
 from tests.kit.eventually import pace
@@ -19,6 +22,7 @@ from tests.simulator.machines import MACHINES
 from tests.simulator.marks import LeftOutError, action
 from tests.simulator.nodes import ROLE_NAMES, Node
 from tests.simulator.processes import DISK_LATENCY_NS
+from tests.simulator.tools import build_settings, run_tool
 from tests.simulator.waivers import Waivers
 
 POWER_CUT_WITHIN_S = 1.0
@@ -92,6 +96,40 @@ class Faults:
             await _last(seconds)
             await node.stop()
             node.start()
+
+    @action
+    async def admin_remove(self, node: Node, seconds: float) -> None:
+        """Remove a running node with `natsfleet admin remove`, and then restart it."""
+        with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
+            is_removed = await self._run_removal(node)
+            await self._stop(node)
+            await self._restart_after_removal(node, seconds, is_removed=is_removed)
+
+    @action
+    async def admin_remove_dead(self, node: Node, seconds: float) -> None:
+        """Kill a node, remove it with `natsfleet admin remove`, and then start it."""
+        with self._affect(f"the processes of {node.name}"), self._affect(f"the disk space of {node.name}"):
+            if self._waivers.has_damaged:
+                raise LeftOutError("a stream could keep only a replica whose damage nobody has noticed")
+            self._waivers.on_crash(node.name, has_lost_power=False)
+            node.kill()
+            is_removed = await self._run_removal(node)
+            await self._restart_after_removal(node, seconds, is_removed=is_removed)
+
+    async def _run_removal(self, node: Node) -> bool:
+        """The command runs without `--force`, so it excuses no loss."""
+        others = [each for each in self._cluster.servers.values() if each is not node]
+        command = partial(remove_nodes, build_settings(others, "sys"), Removal(nodes=(node.name,)))
+        return await run_tool(f"admin remove {node.name}", command, self._cluster.log)
+
+    async def _restart_after_removal(self, node: Node, seconds: float, *, is_removed: bool) -> None:
+        """After an exit code of 0, the operator throws the node's disk away."""
+        if is_removed:
+            node.cut_power()
+            shutil.rmtree(node.directory)
+        await _last(seconds)
+        node.start()
+        await pace(0.01, why="the role creates its store")
 
     async def _kill_role(self, node: Node, role: str, seconds: float) -> None:
         with self._affect(f"the processes of {node.name}"):

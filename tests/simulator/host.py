@@ -20,10 +20,14 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
+import anyio
 import trio
+from anyio.abc import SocketStream
 
 from services.jetstream_node import resources
 from services.shared.process.stall_detector import StallDetector
+from services.tools import command
+from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
 from tests.simulator.network import Network
 from tests.simulator.processes import Scheduler
@@ -107,7 +111,16 @@ def replace_tcp(network: Network) -> None:
         connection, name = accept_unix(listener)
         return connection, network.find_dialer(name)
 
+    async def connect_tool(ip: str, port: int) -> SocketStream:
+        return await SocketStream.from_socket(await network.dial(ip, port))
+
     trio.open_tcp_stream, socket.socket.accept = network.connect, accept
+    anyio.connect_tcp = connect_tool
+
+
+def replace_terminal(log: Log) -> None:
+    """What the operators' commands print goes into the log."""
+    command.print_line = lambda text: log.write("operator", text)
 
 
 def track_sockets(scheduler: Scheduler) -> None:

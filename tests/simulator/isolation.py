@@ -126,6 +126,7 @@ async def _play(make_program: MakeProgram, directory: Path, scheduler: Scheduler
         async with trio.open_nursery() as tasks:
             nursery = _FailFastNursery(tasks, on_error=lambda error: finish(list(_describe(error))))
             host.track_sockets(scheduler)
+            host.replace_terminal(log)
             host.replace_tcp(network := Network(scheduler))
             program = make_program(Surroundings(directory, scheduler, network, log, nursery))
             nursery.start_soon(play)

@@ -74,6 +74,9 @@ class Network:
 
     async def connect(self, ip: str, port: int) -> trio.SocketStream:
         """Take the place of `trio.open_tcp_stream`."""
+        return trio.SocketStream(trio.socket.from_stdlib_socket(await self.dial(ip, port)))
+
+    async def dial(self, ip: str, port: int) -> socket.socket:
         process: Process = self._scheduler.current
         source = self._hosts.get(process.machine)
         [target] = (host for host in self._hosts.values() if host.ip == ip)
@@ -88,7 +91,7 @@ class Network:
             far, (dialed, near) = dialed, socket.socketpair()
             with near, far:  # The network gets copies, because a detached socket would end with the process that dials.
                 MACHINES.connect((source.machine, os.dup(near.fileno())), (target.machine, os.dup(far.fileno())))
-        return trio.SocketStream(trio.socket.from_stdlib_socket(dialed))
+        return dialed
 
     # Faults
 

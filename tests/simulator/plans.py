@@ -12,11 +12,11 @@ from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
 from tests.simulator.actions import ACTIONS, list_names
-from tests.simulator.cluster import LEADER_OF, META_NAME
+from tests.simulator.cluster import FOLLOWERS, LEADER_OF, META_NAME
 from tests.simulator.devices import Devices
 from tests.simulator.faults import Faults
 from tests.simulator.scripts import CHECK, Script, Step
-from tests.simulator.streams import BACKUP, COPIES, LEDGER, Setting
+from tests.simulator.streams import BACKUP, COPIES, LEDGER, SUITABLE, Setting
 
 YEAR_S = 365 * 86400
 ROUND_TRIPS_S = 0.005
@@ -39,7 +39,7 @@ _WEIGHTS = {
     "publish-large": 0.7,
 }
 """How often a round uses a change, compared with one that is not listed."""
-_COSTLY = ("use-api", "publish-large")
+_COSTLY = ("use-api", "publish-large", "admin-remove", "admin-remove-dead")
 """A round has each of these only once, because it takes as long as all other steps."""
 
 
@@ -72,6 +72,10 @@ class _Planner:
 
     def draw_round(self) -> list[Step]:
         rng, script = self._rng, self._script
+        published = [stream for stream in script.streams if stream in SUITABLE["Published"]]
+        # The meta group needs five nodes to outlast two, and the only copy of a stream must not be wiped.
+        if script.nodes == 5 and published and not any(each.host for each in published) and rng.random() < 0.15:
+            return self._draw_loss_of_two_replicas(rng.choice(published))
         if rng.random() < 0.2:
             spare = [name for name in node_names(script.nodes) if all(each.host != name for each in script.streams)]
             action = rng.choice(_LOSSES_OF_A_NODE)
@@ -92,6 +96,17 @@ class _Planner:
             self._alternate_replicas()
         starts = [0, *(start for start, _ in self._timed)]
         return [replace(step, delay_s=round(start - starts[at], 3)) for at, (start, step) in enumerate(self._timed)]
+
+    def _draw_loss_of_two_replicas(self, stream: Stream) -> list[Step]:
+        """One replica falls behind, the second loses its disk, and the operator tries to remove the third as dead."""
+        rng, leader = self._rng, LEADER_OF + stream.name
+        behind, wiped = (leader + place for place in rng.sample(FOLLOWERS, 2))
+        away_s = rng.choice((0.3, 1, 3))
+        return [
+            Step(0.1, rng.choice(("kill", "kill-jetstream")), (behind, str(away_s))),
+            Step(round(away_s * rng.uniform(0.5, 1.1), 3), "wipe", (wiped, self._draw_number("seconds"))),
+            Step(rng.choice(GAPS_S), "admin-remove-dead", (leader, self._draw_number("seconds"))),
+        ]
 
     def _alternate_replicas(self) -> None:
         """Scale down and up in turn, so that each scaling undoes the one before it."""
@@ -143,7 +158,8 @@ class _Planner:
             return self._draw_number(parameter.name)
         if parameter.annotation != "Node":
             return self._rng.choice(names)
-        nodes, leaders = names[: self._script.nodes], names[self._script.nodes :]
+        nodes = [name for name in names if not name.startswith(LEADER_OF)]
+        leaders = [name for name in names if name.startswith(LEADER_OF) and not name.endswith(FOLLOWERS)]
         return self._rng.choice(nodes if parameter.name == "via" or self._rng.random() < 0.5 else leaders)
 
     def _draw_number(self, name: str) -> str:
