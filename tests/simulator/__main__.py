@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import hashlib
 import itertools
 import multiprocessing
@@ -34,6 +35,10 @@ ARGUMENTS = """\
   FREE_BYTES    what the fault leaves of the disk's space
   OFFSET_S      the clock's error in whole seconds, which may be negative
   COUNT         the number of messages or requests
+  EVENTS        the number of events that the site records
+  KEY           the number of a key
+  DAYS          the time that passes at once on all machines
+  BYTES_PER_S   what the link carries in each direction
   QOS           1 or 2
   SEQ           a message's sequence
   VARIANT       it draws the damage, or the requests
@@ -54,12 +59,17 @@ def parse_arguments() -> argparse.Namespace:
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--count", type=count_from(1), help="the number of seeds")
     length.add_argument("--seconds", type=count_from(1), help="start further seeds for this long")
+    parser.add_argument(
+        "--sites", action="store_true", help="draw scripts in which the nodes are the hub of edge sites"
+    )
     parser.add_argument("--jobs", type=count_from(1), default=1, help="the number of runs at the same time")
     parser.add_argument("--log", action="store_true", help="print the log of all nodes for each run")
     parser.add_argument("--shrink", action="store_true", help="remove the steps that a failure does not need")
     arguments = parser.parse_args()
     if arguments.scripts and any(each is not None for each in (arguments.seed, arguments.count, arguments.seconds)):
         parser.error("a script has its own seed, so it takes no --seed, --count or --seconds")
+    if arguments.scripts and arguments.sites:
+        parser.error("a script names its own sites, so it takes no --sites")
     try:
         arguments.scripts = {path: read_script(path) for path in arguments.scripts}
     except ValueError as error:
@@ -110,7 +120,8 @@ def report(result: Result, *, path: str, with_log: bool, is_shrunk: bool) -> Non
     waived = ", a loss was allowed" if WAIVED in result.log else ""
     print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}{waived}, log {digest}", flush=True)
     if result.failures:
-        command = f"{COMMAND} {path or f'--seed {script.seed}'}"
+        drawn = f"--sites --seed {script.seed}" if script.sites else f"--seed {script.seed}"
+        command = f"{COMMAND} {path or drawn}"
         advice = f"Repeat it with its log: {command} --log\nShorten it: {command} --shrink"
         if is_shrunk:
             advice = f"Save it in a file, and repeat it with its log: {COMMAND} FILE --log"
@@ -126,7 +137,8 @@ def main() -> int:
     load_machines()
     preload()
     seeds = itertools.count(1 if arguments.seed is None else arguments.seed)
-    drawn = map(draw_script, itertools.islice(seeds, None if arguments.seconds else arguments.count or 1))
+    draw = functools.partial(draw_script, has_sites=arguments.sites)
+    drawn = map(draw, itertools.islice(seeds, None if arguments.seconds else arguments.count or 1))
     until_s, passed, failed = time.monotonic() + (arguments.seconds or float("inf")), 0, 0
     paths = iter(arguments.scripts)
     for result in run_all(arguments.scripts.values() or drawn, jobs=arguments.jobs, until_s=until_s):

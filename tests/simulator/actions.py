@@ -8,18 +8,23 @@ from typing import Any, NamedTuple
 
 from tests.kit.jetstream_clusters import node_names
 from tests.simulator.backups import Backups
+from tests.simulator.buckets import Buckets
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import FOLLOWERS, LEADER_OF, META_NAME
 from tests.simulator.devices import Devices
+from tests.simulator.edge import site_names
+from tests.simulator.events import Events
 from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import is_action
 from tests.simulator.placement import Placement
 from tests.simulator.scripts import CHECK, Script, Step
+from tests.simulator.site_faults import SiteFaults
 from tests.simulator.streams import SUITABLE
 from tests.simulator.tenant import Tenant
 
 DURATION_MAX_S = 3600
+OWNERS_WITH_SITES = (SiteFaults, Events, Buckets)
 
 
 class Action(NamedTuple):
@@ -30,7 +35,7 @@ class Action(NamedTuple):
 
 ACTIONS = {
     name.replace("_", "-"): Action(owner, method, list(inspect.signature(method).parameters.values())[1:])
-    for owner in (Faults, Changes, Placement, Ledger, Devices, Backups, Tenant)
+    for owner in (Faults, Changes, Placement, Ledger, Devices, Backups, Tenant, *OWNERS_WITH_SITES)
     for name, method in vars(owner).items()
     if is_action(method)
 }
@@ -42,10 +47,13 @@ def format_usage(name: str) -> str:
 
 def list_names(parameter: inspect.Parameter, script: Script) -> list[str] | None:
     """Return the nodes or streams of a script that suit a parameter, or None if it takes a number."""
-    if parameter.annotation == "Node":
+    if parameter.annotation == "Site":
+        return site_names(script.sites)
+    if parameter.annotation in ("Node", "Server"):
+        sites = site_names(script.sites) if parameter.annotation == "Server" else []
         groups = [META_NAME, *(stream.name for stream in script.streams)]
         followers = [LEADER_OF + stream.name + place for stream in script.streams for place in FOLLOWERS]
-        return [*node_names(script.nodes), *(LEADER_OF + name for name in groups), *followers]
+        return [*node_names(script.nodes), *sites, *(LEADER_OF + name for name in groups), *followers]
     if parameter.annotation in SUITABLE:
         return [stream.name for stream in script.streams if stream in SUITABLE[parameter.annotation]]
     return None
@@ -55,6 +63,8 @@ def convert_arguments(step: Step, script: Script, find: Callable[[str], object])
     """Return the arguments for the step's method, and raise ValueError if they do not fit. `find` resolves a name."""
     if step.action not in ACTIONS:
         raise ValueError(f"'{step}' has an unknown action; the actions are {', '.join([*ACTIONS, CHECK])}")
+    if ACTIONS[step.action].owner in OWNERS_WITH_SITES and not script.sites:
+        raise ValueError(f"'{step}' needs a script with sites")
     parameters, arguments = ACTIONS[step.action].parameters, []
     misfit = f"'{step}' does not fit '{format_usage(step.action)}'"
     if len(parameters) != len(step.arguments):

@@ -89,7 +89,7 @@ class Changes:
     async def purge_account(self, via: Node) -> None:
         """The history gets a deletion of each stream without an answer, because the purge may outlast its response."""
         streams, requests = self._cluster.streams.values(), self._recorder.history.requests
-        if any(stream not in STREAMS for stream in streams):
+        if self._cluster.hub.sites or any(stream not in STREAMS for stream in streams):
             raise LeftOutError("the script has a stream from which nothing may be removed")
         for stream in streams:
             requests.append(

@@ -16,10 +16,11 @@ from tests.faults.history.clients import CONNECTION_ERRORS
 from tests.faults.history.records import Stream
 from tests.kit.jetstream import JetStreamClient, jetstream_client
 from tests.kit.jetstream_clusters import ENCRYPTED_NODE, FAST_PING_CONFIG, node_names
+from tests.simulator.edge import Hub, format_hub_config, site_names
 from tests.simulator.marks import LeftOutError
 from tests.simulator.nodes import MQTT_PORT, ROUTE_PORT, Node, Surroundings
 from tests.simulator.scripts import Script
-from tests.simulator.streams import SYNC_INTERVAL_S, Setting, configure
+from tests.simulator.streams import OFFERS_TEMPLATE, SYNC_INTERVAL_S, Setting, configure
 
 TIMEOUT_S = 2.0
 ACCOUNT, TENANT_ACCOUNT, TENANT_USER = "APP", "TENANT", "tenant"
@@ -42,6 +43,9 @@ class Cluster:
         self.nursery = surroundings.nursery
         self.streams = {stream.name: configure(stream, script.settings) for stream in script.streams}
         self.servers = {name: Node(name, surroundings) for name in node_names(script.nodes)}
+        self.hub = Hub(self.servers.values(), surroundings)
+        for name in site_names(script.sites):
+            self.hub.add_device(name)
         self._keys = {ENCRYPTED_NODE: "key: first, "} if Setting.ENCRYPTION in script.settings else {}
         for node in self.servers.values():
             node.configure(self._write_config(node))
@@ -58,9 +62,12 @@ class Cluster:
         interval = choose(Setting.NODE_INTERVAL, f'sync_interval: "{SYNC_INTERVAL_S}s"')
         pool = choose(Setting.ONE_ROUTE, "pool_size: 1")
         mqtt = choose(Setting.MQTT, f'mqtt {{ listen: "{node.host}:{MQTT_PORT}" }}')
-        return f"""
+        domain, hub = "", ""
+        if self.hub.sites:
+            domain, hub = "domain: hub, ", format_hub_config(replicas=3, edge=OFFERS_TEMPLATE)
+        return f"""{hub}
             {mqtt}server_tags: [{tags}]
-            jetstream {{ {self._keys.get(node.name, "")}{interval}store_dir: "{node.directory}" }}
+            jetstream {{ {domain}{self._keys.get(node.name, "")}{interval}store_dir: "{node.directory}" }}
             cluster {{ {FAST_PING_CONFIG}{pool}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
             fleet {{ stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}
             accounts {{
@@ -86,7 +93,7 @@ class Cluster:
     def find(self, name: str) -> Node | Stream:
         """Resolve a name of a script."""
         if not name.startswith(LEADER_OF):
-            return self.servers.get(name) or self.streams[name]
+            return self.servers.get(name) or self.hub.sites.get(name) or self.streams[name]
         group, _, place = name.removeprefix(LEADER_OF).partition("/")
         leader = self._find_leader(group)
         if not place:

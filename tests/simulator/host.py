@@ -27,6 +27,8 @@ from anyio.abc import SocketStream
 from services.jetstream_node import resources
 from services.shared.process.stall_detector import StallDetector
 from services.tools import command
+from services.tools.backup import lock
+from services.tools.edge import join
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
 from tests.simulator.network import Network
@@ -38,7 +40,7 @@ EPOCH_NS = 1_893_456_000 * 10**9
 
 def replace_clocks(scheduler: Scheduler) -> None:
     def wall_ns() -> int:
-        return EPOCH_NS + scheduler.now_ns + scheduler.current.machine.clock_offset_ns
+        return EPOCH_NS + scheduler.read_uptime_ns() + scheduler.current.machine.clock_offset_ns
 
     time.time_ns, time.time = wall_ns, lambda: wall_ns() / 1e9
     time.monotonic_ns = time.perf_counter_ns = lambda: scheduler.now_ns
@@ -85,6 +87,9 @@ def replace_threads() -> None:
     threading.Thread.start = _forbid("threading.Thread.start")
     # The detector measures CPU time, on a thread of its own.
     StallDetector.run = lambda self, long_ns: trio.sleep_forever()
+    # A backup ends long before a thread would have to renew its lock.
+    unstarted = SimpleNamespace(start=lambda: None, is_alive=lambda: False)
+    lock.threading = SimpleNamespace(Event=threading.Event, Thread=lambda **_options: unstarted)
 
 
 def replace_disk(scheduler: Scheduler) -> None:
@@ -116,6 +121,9 @@ def replace_tcp(network: Network) -> None:
 
     trio.open_tcp_stream, socket.socket.accept = network.connect, accept
     anyio.connect_tcp = connect_tool
+    # `edge join` tries its token with a socket that blocks. Without an answer, the site's server joins when it connects.
+    join.try_login = lambda token, seed: "the simulator has no blocking sockets"
+    socket.create_connection = _forbid("socket.create_connection")
 
 
 def replace_terminal(log: Log) -> None:

@@ -30,6 +30,7 @@ from services.shared.process.node_identity import make_identity
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     JETSTREAM_ROLE,
+    LEAF_LISTENER,
     MQTT_LISTENER,
     NATS_LISTENER,
     ROUTER_ROLE,
@@ -46,6 +47,7 @@ from tests.simulator.processes import Machine, Process, Scheduler
 CLIENT_PORT = 4222
 ROUTE_PORT = 6222
 MQTT_PORT = 1883
+LEAF_PORT = 7422
 MEMORY_BYTES = 4 << 30
 ROLE_NAMES = (ROUTER_ROLE, JETSTREAM_ROLE)
 _STOP_GRACE_NS = {role.name: role.stop_grace_ns for role in ROLES}
@@ -77,6 +79,8 @@ def _list_ports(options: Options) -> dict[str, int]:
         ports[CLUSTER_LISTENER] = ROUTE_PORT
     if enabled_mqtt(options):
         ports[MQTT_LISTENER] = MQTT_PORT
+    if options.leafnodes is not None and options.leafnodes.port:
+        ports[LEAF_LISTENER] = LEAF_PORT
     return ports
 
 
@@ -120,11 +124,16 @@ class Node:
     # Starting
 
     def configure(self, config: str) -> None:
-        """Set the configuration of the next start. The simulator has no pool of I/O threads."""
-        text = f'server_name: {self.name}, listen: "{self.host}:{CLIENT_PORT}"\nfleet {{ stream_workers: 1 }}\n{config}'
+        """Set the configuration of the next start, which can include files of the node's directory."""
+        text = f'fleet {{ stream_workers: 1 }}\n{config}\nserver_name: {self.name}, listen: "{self.host}:{CLIENT_PORT}"'
+        # The simulator has no pool of I/O threads.
         content = text.replace("fleet {", "fleet { engine_threads: 1,").encode()
-        flags = FlagOverrides(config_file=f"{self.name}.conf")
-        self.options = load_options(flags=flags, environ={}, read_file=lambda _: content).options
+        flags = FlagOverrides(config_file=str(self.directory / f"{self.name}.conf"))
+
+        def read_file(path: str) -> bytes:
+            return content if path == flags.config_file else Path(path).read_bytes()
+
+        self.options = load_options(flags=flags, environ={}, read_file=read_file).options
 
     def start(self) -> None:
         self._identity, self._started_ns = make_identity(server_name=self.name), time.time_ns()
@@ -158,7 +167,7 @@ class Node:
             incarnation=self._incarnations[name],
         )
         self._incarnations[name] += 1
-        self.roles[name] = role = Role(Process(self.machine), ControlChannel(ours.detach()))
+        self.roles[name] = role = Role(Process(self.machine, self._scheduler), ControlChannel(ours.detach()))
         self._scheduler.spawn(self._nursery, role.process, lambda: self._run_role(plan, role))
         self._scheduler.spawn(self._nursery, self._scheduler.outside, lambda: self._read_records(name, role))
 

@@ -11,12 +11,15 @@ from services.jetstream_node.rpc.peer_rpc import RETRY_S
 from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
-from tests.simulator.actions import ACTIONS, list_names
+from tests.simulator.actions import ACTIONS, OWNERS_WITH_SITES, list_names
+from tests.simulator.buckets import KEYS
 from tests.simulator.cluster import FOLLOWERS, LEADER_OF, META_NAME
 from tests.simulator.devices import Devices
+from tests.simulator.edge import site_names
 from tests.simulator.faults import Faults
 from tests.simulator.scripts import CHECK, Script, Step
-from tests.simulator.streams import BACKUP, COPIES, LEDGER, SUITABLE, Setting
+from tests.simulator.site_faults import SiteFaults
+from tests.simulator.streams import BACKUP, COPIES, HUB_SETTINGS, LEDGER, SUITABLE, Setting
 
 YEAR_S = 365 * 86400
 ROUND_TRIPS_S = 0.005
@@ -30,6 +33,8 @@ _LOSSES_OF_A_NODE = ("wipe", "damage", "damage-running", "remove-node")
 _WEIGHTS = {
     "restore": 6,
     "scale": 6,
+    "record": 5,
+    "put": 5,
     "update": 4,
     "publish-mqtt": 4,
     "cancel-move": 3,
@@ -41,15 +46,20 @@ _WEIGHTS = {
 """How often a round uses a change, compared with one that is not listed."""
 _COSTLY = ("use-api", "publish-large", "admin-remove", "admin-remove-dead")
 """A round has each of these only once, because it takes as long as all other steps."""
+_SLOW_FAULTS = ("slow-link", "fill-copy")
+"""These outlast the time by which the hub's figure for a backlog may be late."""
 
 
-def draw_script(seed: int) -> Script:
+def draw_script(seed: int, *, has_sites: bool = False) -> Script:
     rng = random.Random(seed)
     settings = tuple(each for each in Setting if rng.random() < _SETTING_ODDS.get(each, _OTHER_SETTING_ODDS))
     nodes, streams = rng.choice((3, 3, 3, 4, 5)), _draw_streams(rng)
     if LEDGER not in streams:
         settings = tuple(each for each in settings if each != Setting.MQTT)
     script = Script(seed, nodes, streams, settings, ())
+    if has_sites:
+        settings = tuple(each for each in settings if each in HUB_SETTINGS)
+        script = Script(seed, 3, (), settings, (), sites=rng.choice((1, 2, 2, 3)))
     steps = _Planner(rng, script).draw_round()
     while rng.random() < 0.15:
         steps += [Step(0, CHECK), *_Planner(rng, script).draw_round()]
@@ -85,9 +95,11 @@ class _Planner:
             self._timed.append((0, Step(0, "scale", (LEDGER.name, "n1", "1"))))
         possible = [name for name in ACTIONS if self._is_possible(name)]
         faults = rng.sample([name for name in possible if ACTIONS[name].owner is Faults], rng.randint(1, 4))
-        others = [name for name in possible if ACTIONS[name].owner is not Faults]
+        others = [name for name in possible if ACTIONS[name].owner not in (Faults, SiteFaults)]
         changes = rng.choices(others, [_WEIGHTS.get(name, 1) for name in others], k=rng.randint(2, 5))
         actions = [*rng.choices(faults, k=rng.randint(1, 5)), *rng.choices(changes, k=rng.randint(1, 16))]
+        if script.sites:
+            actions += rng.sample([name for name in possible if ACTIONS[name].owner is SiteFaults], rng.randint(1, 2))
         rng.shuffle(actions)
         for action in actions:
             self._add_near_anchor(action, changes)
@@ -117,7 +129,9 @@ class _Planner:
 
     def _is_possible(self, action: str) -> bool:
         if action == "purge-account":
-            return all(stream in STREAMS for stream in self._script.streams)
+            return not self._script.sites and all(stream in STREAMS for stream in self._script.streams)
+        if ACTIONS[action].owner in OWNERS_WITH_SITES:
+            return self._script.sites > 0
         if ACTIONS[action].owner is Devices:
             return Setting.MQTT in self._script.settings
         has_streams = all(list_names(each, self._script) != [] for each in ACTIONS[action].parameters)
@@ -137,7 +151,7 @@ class _Planner:
         if all(each.name != "seconds" for each in ACTIONS[action].parameters):
             self._add(action, start)
             return
-        seconds = self._draw_number("seconds")
+        seconds = str(round(rng.uniform(12, 20), 2)) if action in _SLOW_FAULTS else self._draw_number("seconds")
         end = start + float(seconds)
         self._anchors += [start, start, rng.uniform(start, end), end, end]
         victim = self._add_interrupted_change(rng.choice(changes), start, end) if rng.random() < 0.5 else ""
@@ -150,14 +164,16 @@ class _Planner:
         # In half of the cases, a node that waits for an answer gives up just after the fault has ended.
         lead_s = RETRY_S * rng.uniform(rng.choice((0, 0.8)), 1)
         self._add(change, max(start + ROUND_TRIPS_S, end - lead_s), stream=stream)
-        return LEADER_OF + (stream or META_NAME)
+        return "" if self._script.sites else LEADER_OF + (stream or META_NAME)
 
     def _draw_argument(self, parameter: inspect.Parameter) -> str:
         """A fault that interrupts no change hits a leader in half of the cases."""
         if (names := list_names(parameter, self._script)) is None:
             return self._draw_number(parameter.name)
-        if parameter.annotation != "Node":
+        if parameter.annotation not in ("Node", "Server"):
             return self._rng.choice(names)
+        if parameter.annotation == "Server" and self._script.sites and self._rng.random() < 0.5:
+            return self._rng.choice(site_names(self._script.sites))
         nodes = [name for name in names if not name.startswith(LEADER_OF)]
         leaders = [name for name in names if name.startswith(LEADER_OF) and not name.endswith(FOLLOWERS)]
         return self._rng.choice(nodes if parameter.name == "via" or self._rng.random() < 0.5 else leaders)
@@ -172,6 +188,10 @@ class _Planner:
             "offset_s": (-YEAR_S, -10, 10, YEAR_S),
             "count": (5, 40),
             "qos": (1, 2),
+            "events": (5, 40, 200),
+            "key": range(KEYS),
+            "days": (1, 8, 30),
+            "bytes_per_s": (1000, 4000, 32_000),
             "seq": range(1, 20),
             "replicas": (1, 1, 2, 3, 3, self._script.nodes),
             "variant": range(10**6),

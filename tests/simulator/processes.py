@@ -37,10 +37,10 @@ class Machine:
 class Process:
     """A paused process runs no task. A killed one stays paused forever, so it runs no `finally` block either."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, scheduler: Scheduler) -> None:
         self.machine = machine
         self.number: int = MACHINES.add_process(machine.number)
-        self.wall_clock = WallClock(wall_ns=time.time_ns, uptime_ns=time.monotonic_ns)
+        self.wall_clock = WallClock(wall_ns=time.time_ns, uptime_ns=scheduler.read_uptime_ns)
         self.is_paused = False
         self.is_killed = False
         self.held: list[trio.lowlevel.Task] = []
@@ -86,12 +86,13 @@ class Scheduler(trio.abc.Instrument, trio.abc.Clock):
 
     def __init__(self) -> None:
         self.now_ns = 0
+        self._skipped_ns = 0
         self.current = self.outside = None
         self._machines: dict[int, Machine] = {}
 
     def start(self) -> None:
         """Take over the tasks that start from now on."""
-        self.current = self.outside = Process(Machine(""))
+        self.current = self.outside = Process(Machine(""), self)
         trio.lowlevel.add_instrument(self)
 
     def spawn(self, nursery: trio.Nursery, process: Process, main: Callable[[], Awaitable[None]]) -> None:
@@ -114,6 +115,14 @@ class Scheduler(trio.abc.Instrument, trio.abc.Clock):
             self._machines[without_power].on_power_loss()
 
     # The clock
+
+    def skip(self, duration_ns: int) -> None:
+        """Advance every wall clock and uptime, but no timer, as the suspension of a machine does."""
+        self._skipped_ns += duration_ns
+        MACHINES.skip_time(duration_ns)
+
+    def read_uptime_ns(self) -> int:
+        return self.now_ns + self._skipped_ns
 
     def start_clock(self) -> None:
         """The virtual time starts at zero."""

@@ -10,18 +10,22 @@ from functools import partial
 
 import trio
 
+from services.shared.wire.edge import RECORDS_STREAM
 from tests.faults.history.clients import CONNECTION_ERRORS, Client
 from tests.faults.history.records import CreateStream, Publish, Stream, Update
 from tests.faults.history.streams import STREAMS, list_subjects
 from tests.kit.eventually import eventually
 from tests.simulator import leftovers
 from tests.simulator.backups import Backups
+from tests.simulator.buckets import Buckets
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import TENANT_ACCOUNT, TENANT_USER, TIMEOUT_S, Cluster
 from tests.simulator.devices import STREAMS_OF_MQTT, Devices
+from tests.simulator.edge import Site
+from tests.simulator.events import Events, name_copy
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import Failure
-from tests.simulator.streams import BACKUP, COPIES, LEDGER, MIRROR
+from tests.simulator.streams import BACKUP, BUCKETS, COPIES, LEDGER, MIRROR, SETTINGS
 from tests.simulator.tenant import Tenant
 
 RECOVERY_S = 60.0
@@ -40,6 +44,8 @@ class Recovery:
     devices: Devices
     backups: Backups
     tenant: Tenant
+    events: Events
+    buckets: Buckets
     first_tasks: Counter[str] | None = None
 
     async def create_streams(self, via: str) -> None:
@@ -48,6 +54,10 @@ class Recovery:
         for stream, owner in ((LEDGER, self.ledger), (BACKUP, self.backups)):
             if stream.name in self.cluster.streams:
                 await eventually(partial(owner.create, via), within_s=RECOVERY_S, what=f"{stream.name} to be created")
+        for site in self.cluster.hub.sites.values():
+            await self.cluster.hub.enrol(site)
+        if self.cluster.hub.sites:
+            await eventually(partial(self.buckets.fill, via), within_s=RECOVERY_S, what="the first keys to be written")
 
     async def check(self, via: str) -> None:
         """Afterwards each stream has its first configuration, and all its replicas are current."""
@@ -61,6 +71,8 @@ class Recovery:
                     nursery.start_soon(_wait, f"{stream.name} to work", partial(self._find_problem, stream, via))
             if self.tenant.is_used:
                 nursery.start_soon(self._check_tenant, via)
+            if self.cluster.hub.sites:
+                nursery.start_soon(self._check_sites, via)
         await self._wait_healthy()
         await self._check_leftovers()
 
@@ -149,6 +161,29 @@ class Recovery:
         await _wait("the streams of the tenant to work", find_problems)
         await self._wait_healthy()
         await _wait("the streams of the tenant to be deleted", purge)
+
+    # Sites
+
+    async def _check_sites(self, via: str) -> None:
+        """The buckets are compared before a further write, which could make a site notice what it has missed."""
+        sites = self.cluster.hub.sites.values()
+        for name in (RECORDS_STREAM, *(f"KV_{bucket}" for bucket in BUCKETS), *map(name_copy, sites)):
+            await _wait(f"{name} to work", partial(self._find_placement_problem, name, via))
+        for site in sites:
+            await self._check_events(site, via)
+            await self._check_buckets(site, via)
+        write = partial(self.buckets.write_value, via, SETTINGS, "check")
+        await eventually(write, within_s=RECOVERY_S, what="a key to be written")
+        for site in sites:
+            await self._check_buckets(site, via)
+
+    async def _check_events(self, site: Site, via: str) -> None:
+        await _wait(f"{site.name} to work", partial(self.events.find_site_problem, site))
+        find_missing = partial(self.events.find_missing, site, via, self.events.list_owed(site))
+        await _wait(f"the hub to have each event of {site.name}", find_missing)
+
+    async def _check_buckets(self, site: Site, via: str) -> None:
+        await _wait(f"the buckets of {site.name} to equal the hub's", partial(self.buckets.find_difference, site, via))
 
     # Nodes
 

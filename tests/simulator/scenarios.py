@@ -19,9 +19,10 @@ import trio
 
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
-from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster, node_names
+from tests.kit.jetstream_clusters import ACCOUNTS, ClusterSettings, JetStreamCluster, node_names
 from tests.kit.servers import ServerKind
 from tests.kit.warm_starts import import_roles
+from tests.simulator.edge import Hub, format_hub_config, site_names
 from tests.simulator.isolation import simulate
 from tests.simulator.marks import Failure
 from tests.simulator.nodes import ROUTE_PORT, Node, Surroundings
@@ -87,6 +88,8 @@ class SimulatedCluster(JetStreamCluster):
         self._network = surroundings.network
         super().__init__(machines := _Machines(surroundings, count), count, settings=settings)
         self.routes = {name: f"{node.host}:{ROUTE_PORT}" for name, node in machines.nodes.items()}
+        self.hub = Hub(machines.nodes.values(), surroundings)
+        """Its sites and commands, if `simulated_hub` has made the cluster."""
 
     async def wait_listening(self, *names: str) -> None:
         nodes = [self.fleet[name] for name in names or self.fleet.servers]
@@ -124,3 +127,20 @@ async def simulated_cluster(*, count: int = 3, **settings: Any) -> AsyncIterator
     cluster = SimulatedCluster(_Scenario.surroundings, count, ClusterSettings(**settings))
     await cluster.start().wait_ready()
     yield cluster
+
+
+@asynccontextmanager
+async def simulated_hub(
+    *, count: int = 1, sites: int = 1, edge: str = "", more: str = "", site_config: str = ""
+) -> AsyncIterator[SimulatedCluster]:
+    """Like `simulated_cluster`, with the shipped template and the connected sites `s1`, `s2` and so on in `hub.sites`.
+
+    `edge` is added to the hub's `edge` block, `more` to each of its nodes, and `site_config` to each site.
+    """
+    config = f"{ACCOUNTS}{format_hub_config(replicas=min(count, 3), edge=edge)}{more}"
+    async with simulated_cluster(count=count, more=config, jetstream="domain: hub", user="app") as cluster:
+        for name in site_names(sites):
+            await cluster.hub.enrol(cluster.hub.add_device(name, more=site_config))
+        for site in cluster.hub.sites.values():
+            await cluster.hub.wait_connected(site)
+        yield cluster

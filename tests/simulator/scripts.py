@@ -1,7 +1,7 @@
 """A script is all that a run depends on. It stays valid when steps are removed from it.
 
 seed 7 nodes 3             # the seed draws the timing and the order of tasks
-streams ORDERS LEDGER
+streams ORDERS LEDGER      # or `sites 2`, which makes the nodes the hub of s1 and s2
 settings encryption        # this line is optional
 0.500 kill n2 3            # half a second after the start of the previous step, kill n2 for 3 s
 0.020 purge ORDERS n1      # a step does not wait for the end of the previous one
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from tests.faults.history.records import Stream
-from tests.simulator.streams import ALL_STREAMS, COPIES, LEDGER, Setting
+from tests.simulator.streams import ALL_STREAMS, COPIES, HUB_SETTINGS, LEDGER, Setting
 
 CHECK = "check"
 Choice = TypeVar("Choice")
@@ -41,9 +41,12 @@ class Script:
     streams: tuple[Stream, ...]
     settings: tuple[Setting, ...]
     steps: tuple[Step, ...]
+    sites: int = 0
+    """A script has either streams or sites, whose hub the nodes are."""
 
     def __str__(self) -> str:
-        lines = [f"seed {self.seed} nodes {self.nodes}", " ".join(["streams", *(each.name for each in self.streams)])]
+        streams = " ".join(["streams", *(each.name for each in self.streams)])
+        lines = [f"seed {self.seed} nodes {self.nodes}", f"sites {self.sites}" if self.sites else streams]
         if self.settings:
             lines.append(" ".join(["settings", *(each.value for each in self.settings)]))
         return "".join(f"{line}\n" for line in (*lines, *self.steps))
@@ -54,14 +57,20 @@ def parse_script(text: str) -> Script:
     heading, *lines = [line for each in text.splitlines() if (line := each.partition("#")[0].strip())] or [""]
     if not (numbers := re.fullmatch(r"seed\s+(\d{1,18})\s+nodes\s+([345])", heading)):
         raise ValueError(f"a script begins with 'seed NUMBER nodes 3', or 4 or 5, and not with '{heading}'")
-    if not (streams := _take_list(lines, "streams", ALL_STREAMS)):
-        raise ValueError(f"the second line of a script is 'streams' and some of {', '.join(ALL_STREAMS)}")
+    sites, streams = 0, ()
+    if lines and re.fullmatch(r"sites\s+[1-5]", lines[0]):
+        sites = int(lines.pop(0)[-1])
+    elif not (streams := _take_list(lines, "streams", ALL_STREAMS)):
+        names = ", ".join(ALL_STREAMS)
+        raise ValueError(f"the second line of a script is 'streams' and some of {names}, or 'sites' and 1 to 5")
     if LEDGER not in streams and any(stream in COPIES for stream in streams):
         raise ValueError(f"{' and '.join(each.name for each in COPIES)} need the stream {LEDGER.name}")
     settings = _take_list(lines, "settings", {each.value: each for each in Setting})
     if Setting.MQTT in settings and LEDGER not in streams:
         raise ValueError(f"the setting {Setting.MQTT.value} needs the stream {LEDGER.name}")
-    return Script(int(numbers[1]), int(numbers[2]), streams, settings, tuple(map(_parse_step, lines)))
+    if sites and (unsuitable := [each.value for each in settings if each not in HUB_SETTINGS]):
+        raise ValueError(f"a script with sites cannot have the setting {unsuitable[0]}")
+    return Script(int(numbers[1]), int(numbers[2]), streams, settings, tuple(map(_parse_step, lines)), sites)
 
 
 def _take_list(lines: list[str], keyword: str, choices: Mapping[str, Choice]) -> tuple[Choice, ...]:

@@ -33,6 +33,10 @@ SUITABLE = {
 }
 SYNC_INTERVAL_S = 1
 
+SETTINGS, OFFERS = BUCKETS = ("settings", "offers")
+"""The hub's buckets, which the sites mirror. The first is in the shipped template, and the keys of the second expire."""
+OFFERS_TEMPLATE = f'buckets {{ {OFFERS} {{ mirror {{ name: {OFFERS} }}, hub {{ num_replicas: 3, ttl: "3s" }} }} }}'
+
 
 class Setting(Enum):
     ENCRYPTION = "encryption"
@@ -50,6 +54,10 @@ class Setting(Enum):
     """The meta group keeps a short log, so a node that returns needs a snapshot."""
     MQTT = "mqtt"
     """Each node has an MQTT device, which publishes into the ledger."""
+
+
+HUB_SETTINGS = (Setting.ENCRYPTION, Setting.TWO_WORKERS, Setting.ONE_ROUTE, Setting.FREQUENT_CHECKPOINTS)
+"""These suit a script with sites."""
 
 
 def configure(stream: Stream, settings: Collection[Setting]) -> Stream:

@@ -45,8 +45,16 @@ def test_loss_of_the_only_copy_is_reported_and_its_script_is_shortened(tmp_path)
     assert "The script:\nseed 1 nodes 3\nstreams ORDERS SINGLE\n0.100 wipe n3 0.1\nSave" in output
 
 
+def test_script_with_sites_repeats_its_log(tmp_path):
+    steps = "0 slow-link s1 4000 1\n0 record s1 20\n0 outage s2 1 1\n0.5 put n1 0\n1 replace-device s1\n"
+    (tmp_path / "script").write_text(f"seed 1 nodes 3\nsites 2\nsettings one-route\n{steps}")
+    first = simulate(tmp_path / "script", "--log")
+    assert first.endswith("\n1 passed, 0 failed\n")
+    assert simulate(tmp_path / "script", "--log") == first
+
+
 def test_drawn_scripts_use_every_action_and_survive_printing():
-    scripts = [draw_script(seed) for seed in range(500)]
+    scripts = [draw_script(seed, has_sites=seed % 5 == 0) for seed in range(1000)]
     assert {step.action for script in scripts for step in script.steps} == {*ACTIONS, CHECK}
     for script in scripts:
         check_steps(script)
@@ -59,6 +67,10 @@ def test_drawn_scripts_use_every_action_and_survive_printing():
         ("", "a script begins with 'seed NUMBER nodes 3'"),
         ("seed 1 nodes 3\n0 kill n1 1", "the second line of a script is 'streams'"),
         ("seed 1 nodes 3\nstreams MIRROR", "need the stream LEDGER"),
+        (f"{HEAD}settings mqtt", "the setting mqtt needs the stream LEDGER"),
+        (f"{HEAD}0 put n1 0", "needs a script with sites"),
+        ("seed 1 nodes 3\nsites 1\n0 outage s2 1 1", "SITE is one of s1"),
+        ("seed 1 nodes 3\nsites 1\nsettings memory", "cannot have the setting memory"),
         (f"{HEAD}settings fast", "'fast' is none of the settings"),
         (f"{HEAD}kill n1 1", "a step begins with a delay"),
         (f"{HEAD}0 melt n1", "unknown action"),

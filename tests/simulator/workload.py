@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import nullcontext
 
 import trio
 
@@ -15,15 +16,18 @@ from tests.faults.history.streams import list_subjects
 from tests.kit.eventually import every, pace
 from tests.simulator.actions import ACTIONS, convert_arguments
 from tests.simulator.backups import Backups
+from tests.simulator.buckets import Buckets
 from tests.simulator.changes import Changes
 from tests.simulator.cluster import Cluster
 from tests.simulator.devices import Devices, MqttPublish
+from tests.simulator.events import Events
 from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import LeftOutError
 from tests.simulator.placement import Placement
 from tests.simulator.recovery import Recovery
 from tests.simulator.scripts import CHECK, Script, Step
+from tests.simulator.site_faults import SiteFaults
 from tests.simulator.streams import LEDGER, SUITABLE
 from tests.simulator.tenant import Tenant
 from tests.simulator.waivers import Waivers
@@ -42,8 +46,10 @@ class Workload:
         self._ledger, self._backups = Ledger(cluster, recorder, waivers), Backups(cluster, recorder)
         self._devices = Devices(cluster, recorder)
         checked = Changes(cluster, clients, recorder), self._ledger, self._devices, self._backups, Tenant(cluster)
+        self._events, faults = Events(cluster, recorder), Faults(cluster, recorder, waivers)
+        checked += self._events, Buckets(cluster)
         self._recovery = Recovery(cluster, clients, *checked)
-        owners = Faults(cluster, recorder, waivers), Placement(cluster, waivers), *checked
+        owners = faults, SiteFaults(cluster, faults, self._events), Placement(cluster, waivers), *checked
         self._owners = {type(owner): owner for owner in owners}
 
     async def play(self) -> None:
@@ -52,11 +58,14 @@ class Workload:
         for node in self._cluster.servers.values():
             node.start()
         await self._recovery.create_streams(self._draw_node())
-        for client in (*self._clients.values(), *self._devices.by_node.values()):
+        for client in (*self._clients.values(), *self._devices.by_node.values(), *self._events.clients):
             background.start_soon(client.run)
         if LEDGER in self._script.streams:
             background.start_soon(self._ledger.consume, self._draw_node())
         background.start_soon(self._publish_steadily)
+        if self._script.sites:
+            background.start_soon(self._record_steadily)
+            background.start_soon(self._events.audit_backlogs, self._draw_node())
         steps = iter([Step(0, CHECK), *self._script.steps, Step(0, CHECK)])
         for first in steps:
             async with trio.open_nursery() as running:
@@ -80,7 +89,7 @@ class Workload:
     def _list_failures(self) -> list[str]:
         history = self._recorder.history
         findings = [describe(finding, history) for finding in check(history)]
-        return [*findings, *self._ledger.list_failures(), *self._backups.list_failures()]
+        return [*findings, *self._ledger.list_failures(), *self._backups.list_failures(), *self._events.list_failures()]
 
     def finish(self) -> list[str]:
         self._cluster.log.write("script", summarize(self._recorder.history))
@@ -95,7 +104,8 @@ class Workload:
             log.write("script", text)
             if action.owner is Faults:
                 self._waivers.on_fault()
-            await action.method(self._owners[action.owner], *arguments)
+            with self._events.disturb() if action.owner is Faults else nullcontext():
+                await action.method(self._owners[action.owner], *arguments)
         except LeftOutError as error:
             log.write("script", f"{LEFT_OUT}{text}, because {error}")
         else:
@@ -111,6 +121,10 @@ class Workload:
                 await self._devices.by_node[node].send(stream, MqttPublish(subject, qos=self._rng.choice((1, 2))))
             else:
                 await self._clients[node].send(stream, Publish(subject))
+
+    async def _record_steadily(self) -> None:
+        async for _ in every(PUBLISH_INTERVAL_S):
+            await self._events.record(self._rng.choice(list(self._cluster.hub.sites.values())), 1)
 
     def _draw_node(self) -> str:
         return self._rng.choice(list(self._clients))

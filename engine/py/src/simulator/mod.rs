@@ -9,6 +9,7 @@ mod network;
 mod scheduling;
 mod world;
 
+use std::num::NonZeroU64;
 use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -80,6 +81,12 @@ fn set_clock_offset(machine: usize, offset_ns: i64) {
     with_world(|world| world.machines[machine].clock_offset_ns = offset_ns);
 }
 
+/// Advances the wall clock and the uptime of every machine, but not their monotonic clocks.
+#[pyfunction]
+fn skip_time(duration_ns: i64) {
+    with_world(|world| world.skipped_ns += duration_ns);
+}
+
 /// Sets the mean time of an fsync, and of a task in the background.
 #[pyfunction]
 fn set_disk_latency(machine: usize, latency_ns: u64) {
@@ -136,6 +143,15 @@ fn set_added_latency(machine: usize, latency_ns: u64) {
     with_world(|world| world.network.added_latency_ns.insert(machine, latency_ns));
 }
 
+/// Limits each direction of each connection of a machine. None lifts the limit.
+#[pyfunction]
+fn set_bandwidth(machine: usize, bytes_per_s: Option<NonZeroU64>) {
+    with_world(|world| match bytes_per_s {
+        Some(bytes_per_s) => world.network.bytes_per_s.insert(machine, bytes_per_s),
+        None => world.network.bytes_per_s.remove(&machine),
+    });
+}
+
 /// Returns a rule of the routing core that does not hold, or says that it still holds messages. None means neither.
 #[pyfunction]
 fn check_routing(py: Python<'_>, engine: &ForwardingEngine) -> PyResult<Option<String>> {
@@ -159,6 +175,8 @@ fn simulator(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(close_connections, module)?)?;
     module.add_function(wrap_pyfunction!(set_cuts, module)?)?;
     module.add_function(wrap_pyfunction!(set_added_latency, module)?)?;
+    module.add_function(wrap_pyfunction!(set_bandwidth, module)?)?;
+    module.add_function(wrap_pyfunction!(skip_time, module)?)?;
     module.add_function(wrap_pyfunction!(check_routing, module)?)?;
     module.add_function(wrap_pyfunction!(kill, module)?)?;
     module.add_function(wrap_pyfunction!(set_clock_offset, module)?)?;

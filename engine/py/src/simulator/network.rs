@@ -1,9 +1,10 @@
-//! The routes between the simulated machines. The network delays their bytes, and holds them during a partition, as TCP
-//! does.
+//! The routes and leafnode connections between the simulated machines. The network delays their bytes, and holds them
+//! during a partition, as TCP does.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -17,6 +18,8 @@ const LATENCY_NS: u64 = 300_000;
 /// The interval at which the network tries again to write to a receiver whose buffer is full.
 const RETRY_NS: u64 = 5_000_000;
 const CHUNK_BYTES: u64 = 256 << 10;
+/// A connection whose bandwidth is limited carries its bytes in this many parts a second.
+const SLICES_PER_S: u64 = 10;
 
 /// The network's side of a machine's socket.
 #[derive(Clone)]
@@ -42,6 +45,7 @@ pub(super) struct Network {
     /// The senders and receivers between which no bytes pass.
     pub cuts: Vec<(usize, usize)>,
     pub added_latency_ns: BTreeMap<usize, u64>,
+    pub bytes_per_s: BTreeMap<usize, NonZeroU64>,
 }
 
 impl Network {
@@ -83,12 +87,18 @@ impl Network {
     /// Passes on the sender's bytes, and then its close.
     pub(super) fn carry(&mut self, poll: &Poll, number: usize, now_ns: u64) -> io::Result<()> {
         let Some(pipe) = self.pipes.get_mut(&number) else { return Ok(()) };
-        match pipe.carry() {
-            Ok(true) => pipe.due_ns = (!pipe.unsent.is_empty()).then_some(now_ns + RETRY_NS),
+        let limits = [pipe.sender.machine, pipe.receiver.machine].map(|machine| self.bytes_per_s.get(&machine));
+        let bytes_per_s = limits.into_iter().flatten().min().map(|limit| limit.get());
+        match pipe.carry(bytes_per_s.map_or(CHUNK_BYTES, |limit| limit.div_ceil(SLICES_PER_S))) {
+            Ok(Some(bytes)) => {
+                let busy_ns = bytes_per_s.map_or(0, |limit| bytes as u64 * 1_000_000_000 / limit);
+                let retry_ns = if pipe.unsent.is_empty() { 0 } else { RETRY_NS };
+                pipe.due_ns = Some(now_ns + busy_ns.max(retry_ns)).filter(|&due_ns| due_ns > now_ns);
+            }
             Err(error) if !matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
                 return Err(error);
             }
-            Ok(false) | Err(_) => {
+            Ok(None) | Err(_) => {
                 poll.remove(pipe.sender.socket.as_raw_fd())?;
                 pipe.receiver.socket.shutdown(Shutdown::Write)?;
                 pipe.sender.socket.shutdown(Shutdown::Read)?;
@@ -100,23 +110,22 @@ impl Network {
 }
 
 impl Pipe {
-    /// Returns false if the sender has closed the connection, and all its bytes have arrived.
-    fn carry(&mut self) -> io::Result<bool> {
+    /// Returns the number of bytes that have arrived, or `None` if the sender has closed the connection after its last.
+    fn carry(&mut self, bytes_max: u64) -> io::Result<Option<usize>> {
         if self.has_lost_output {
-            return Ok(false);
+            return Ok(None);
         }
         if self.unsent.is_empty() {
-            match (&*self.sender.socket).take(CHUNK_BYTES).read_to_end(&mut self.unsent) {
-                Ok(0) => return Ok(false),
+            match (&*self.sender.socket).take(bytes_max).read_to_end(&mut self.unsent) {
+                Ok(0) => return Ok(None),
                 Err(error) if error.kind() != ErrorKind::WouldBlock && self.unsent.is_empty() => return Err(error),
                 _ => {}
             }
         }
         match (&*self.receiver.socket).write(&self.unsent) {
-            Ok(written) => drop(self.unsent.drain(..written)),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
+            Ok(written) => Ok(Some(self.unsent.drain(..written).len())),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Some(0)),
+            Err(error) => Err(error),
         }
-        Ok(true)
     }
 }

@@ -71,6 +71,8 @@ pub(super) struct World {
     pub network: Network,
     origin: Instant,
     epoch_ns: i64,
+    /// The time for which all machines have been suspended.
+    pub skipped_ns: i64,
     pub machines: Vec<Machine>,
     processes: Vec<Process>,
     threads: Vec<Thread>,
@@ -86,6 +88,7 @@ pub(super) fn create(seed: u64, epoch_ns: i64) -> io::Result<()> {
         network: Network::default(),
         origin: Instant::now(),
         epoch_ns,
+        skipped_ns: 0,
         machines: Vec::new(),
         processes: Vec::new(),
         threads: Vec::new(),
@@ -264,11 +267,11 @@ impl Simulator for Machines {
     }
 
     fn wall_ns(&self) -> i64 {
-        with_world(|world| world.epoch_ns + world.process().clock_ns as i64 + world.machine().clock_offset_ns)
+        self.boot_ns() + with_world(|world| world.epoch_ns + world.machine().clock_offset_ns)
     }
 
     fn boot_ns(&self) -> i64 {
-        with_world(|world| world.process().clock_ns as i64)
+        with_world(|world| world.process().clock_ns as i64 + world.skipped_ns)
     }
 
     fn boot_id(&self) -> String {
