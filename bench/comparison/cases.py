@@ -27,6 +27,7 @@ Kind = Literal[
     "backlog",
     "memory",
     "mqtt",
+    "ingest",
     "sessions",
     "subscribes",
 ]
@@ -143,17 +144,17 @@ class Case:
     @property
     def timed(self) -> bool:
         """Whether the load runs for a fixed time rather than a fixed count."""
-        return self.kind in ("flow", "request", "store", "storm", "mqtt")
+        return self.kind in ("flow", "request", "store", "storm", "mqtt", "ingest")
 
     @property
     def warmed_up(self) -> bool:
         """Whether the load has a warm-up phase."""
-        return self.kind in ("flow", "request", "store", "mqtt")
+        return self.kind in ("flow", "request", "store", "mqtt", "ingest")
 
     @property
     def two_ended(self) -> bool:
-        """Whether senders connect to the first server and receivers to the last."""
-        return self.kind in ("flow", "request", "deliver", "interest")
+        """Whether senders connect to the first address and receivers to the last."""
+        return self.kind in ("flow", "request", "deliver", "interest", "ingest")
 
     @property
     def fresh_servers(self) -> bool:
@@ -276,7 +277,7 @@ def _stream_cases() -> tuple[Case, ...]:
 
 
 def _mqtt_cases() -> tuple[Case, ...]:
-    """Return the MQTT cases. Each publisher has one subscriber, so 50 pairs are 100 clients."""
+    """Return the MQTT cases. Unless a stream stores its topic, each publisher has one subscriber."""
 
     def case(name: str, kind: Kind, load: str, sync: Sync = "default") -> Case:
         return Case(name=f"mqtt-{name}", kind=kind, transport="mqtt", load=tuple(load.split()), sync=sync)
@@ -291,8 +292,15 @@ def _mqtt_cases() -> tuple[Case, ...]:
         for mode, in_flight in (("sync", 1), ("async", 20))
         for sync in STREAM_SYNCS
     ]
+    stored = case("qos1-50-stream-128-default", "ingest", "--connections 50 --in-flight 20 --size 128")
     sessions = case(f"sessions-{MQTT_SESSIONS}", "sessions", f"--sessions {MQTT_SESSIONS}")
-    return (*qos0, *qos1, sessions, case(f"subscribes-{MQTT_FILTERS}", "subscribes", f"--filters {MQTT_FILTERS}"))
+    return (
+        *qos0,
+        *qos1,
+        stored,
+        sessions,
+        case(f"subscribes-{MQTT_FILTERS}", "subscribes", f"--filters {MQTT_FILTERS}"),
+    )
 
 
 def _workload_cases() -> tuple[Case, ...]:

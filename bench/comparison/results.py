@@ -29,6 +29,7 @@ _RATIOS: Mapping[Kind, Mapping[str, str]] = {
         "disk_read_mib": "disk_read_ratio",
     },
     "mqtt": _RATE,
+    "ingest": _RATE,
     "sessions": {**_RATE, "wake_ups": "wake_up_ratio", "memory_mib": "memory_ratio"},
     "subscribes": _RATE,
     "memory": {"memory_mib": "memory_ratio", "idle_cpu_ms": "idle_cpu_ratio"},

@@ -95,6 +95,7 @@ class Server:
             *self._delay_routes(node.flags if node else ()),
         )
         self._port = port
+        self._is_mqtt = transport == "mqtt"
         self._arguments = [*launch.command, "-a", HOST, "-p", str(port), *extra_flags]
         self.start()
 
@@ -144,8 +145,8 @@ class Server:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The server's address as a tuple, to match `ServerGroup`."""
-        return (self.address,)
+        """The server's address as a tuple, to match `ServerGroup`. That of its NATS port follows that of an MQTT port."""
+        return (self.address, f"{HOST}:{self._port}") if self._is_mqtt else (self.address,)
 
     def alive(self) -> bool:
         """Return whether the main process is running."""

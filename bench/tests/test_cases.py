@@ -65,7 +65,7 @@ def test_all_cases_are_listed_once() -> None:
     expected |= {f"mqtt-qos0-{shape}-{size}" for shape in ("1x1", "50x50") for size in STREAM_SIZES}
     expected |= {f"mqtt-qos1-50x50-{mode}-128-{sync}" for mode in ("sync", "async") for sync in STREAM_SYNCS}
     expected |= {"stamped-pubsub-1x1-128", "stamped-subjects-10k-128"}
-    expected |= {"mqtt-sessions-10000", "mqtt-subscribes-2000"}
+    expected |= {"mqtt-qos1-50-stream-128-default", "mqtt-sessions-10000", "mqtt-subscribes-2000"}
     names = [case.name for case in all_cases()]
     assert set(names) == expected
     assert len(names) == len(expected)

@@ -11,6 +11,7 @@ use crate::scenario::api::{ApiPlan, RequestTemplate};
 use crate::scenario::deliver::{ConsumerType, DeliverPlan, ReplayPlan};
 use crate::scenario::flood::FloodPlan;
 use crate::scenario::flow::FlowPlan;
+use crate::scenario::ingest::IngestPlan;
 use crate::scenario::mqtt::MqttPlan;
 use crate::scenario::reconnect::ReconnectPlan;
 use crate::scenario::request::RequestPlan;
@@ -40,6 +41,7 @@ kinds
   reconnect --users FILE [--at-once 5000] [--stay true]     one client per line of JWT and hexadecimal seed; needs tls
   interest  [--subscriptions 100000]    needs --far-addr
   mqtt      [--qos 0] [--pairs 1] [--in-flight 1]     publishers with one subscriber each; --addr is the MQTT port
+  ingest    [--connections 1] [--in-flight 1] [STREAM]     MQTT with QoS 1 into a stream; --far-addr is the NATS port
   sessions  [--sessions 10000]     persistent MQTT sessions
   subscribes [--filters 2000]      SUBSCRIBE packets of one persistent MQTT session
   sink      [--port 0] [--size 128] [--seconds 600]    trivial server for measuring the generator's limit
@@ -111,6 +113,8 @@ pub enum Load {
     },
     /// MQTT throughput.
     Mqtt(MqttPlan),
+    /// MQTT publishers whose topics a stream stores.
+    Ingest(IngestPlan),
     /// Persistent MQTT sessions.
     Sessions {
         /// Number of sessions.
@@ -240,6 +244,14 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
             duration: options.seconds("seconds", 1.0)?,
             warmup: options.seconds("warmup", 0.2)?,
         }),
+        "ingest" => Load::Ingest(IngestPlan {
+            stream: options.stream()?,
+            connections: options.positive("connections", 1)?,
+            in_flight: options.positive("in-flight", 1)? as u64,
+            size: options.number("size", 128)?,
+            duration: options.seconds("seconds", 1.0)?,
+            warmup: options.seconds("warmup", 0.2)?,
+        }),
         "sessions" => Load::Sessions { sessions: options.positive("sessions", 10_000)? },
         "subscribes" => Load::Subscribes { filters: options.positive("filters", 2_000)? },
         "idle" => Load::Idle { connections: options.positive("connections", 5000)? },
@@ -259,7 +271,9 @@ fn parse_endpoints(options: &mut Options, load: &Load) -> Result<Endpoints> {
     let address = options.address("addr")?.ok_or_else(|| usage("--addr is missing"))?;
     let far = match load {
         Load::Flow(_) | Load::Request(_) | Load::Deliver(_) => options.address("far-addr")?.unwrap_or(address),
-        Load::Interest { .. } => options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?,
+        Load::Interest { .. } | Load::Ingest(_) => {
+            options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?
+        }
         Load::Replay(_) | Load::Api(_) | Load::Flood(_) | Load::Watch(_) | Load::Update(_) => address,
         Load::Mqtt(_) | Load::Sessions { .. } | Load::Subscribes { .. } => address,
         Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } | Load::Reconnect(_) => address,

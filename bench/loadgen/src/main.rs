@@ -67,6 +67,7 @@ fn execute(command: Command) -> Result<String> {
         Load::Update(plan) => update::run(&endpoints.near, &plan, &pids)?,
         Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
         Load::Mqtt(plan) => scenario::mqtt::flow(endpoints.near.address, &plan, &pids)?,
+        Load::Ingest(plan) => scenario::ingest::run(&endpoints, &plan, &pids)?,
         Load::Sessions { sessions } => scenario::mqtt::sessions(endpoints.near.address, sessions, &pids)?,
         Load::Subscribes { filters } => scenario::mqtt::subscribes(endpoints.near.address, filters, &pids)?,
         Load::Storm { duration } => connections::storm(&endpoints.near, duration, &pids)?,

@@ -5,6 +5,7 @@ pub mod connections;
 pub mod deliver;
 pub mod flood;
 pub mod flow;
+pub mod ingest;
 pub mod interest;
 pub mod mqtt;
 pub mod probe;

@@ -196,7 +196,7 @@ pub fn subscribes(address: SocketAddr, count: usize, pids: &[u32]) -> Result<Rep
     Ok(report)
 }
 
-fn rate(count: u64, elapsed: Duration) -> Report {
+pub(super) fn rate(count: u64, elapsed: Duration) -> Report {
     let (mut report, seconds) = (Report::new(), elapsed.as_secs_f64());
     report.number("seconds", seconds).count("messages", count).number("per_second", count as f64 / seconds);
     report

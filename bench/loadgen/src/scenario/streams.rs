@@ -76,6 +76,13 @@ impl StreamApi {
         self.call(&format!("STREAM.DELETE.{STREAM}"), "")?.map_err(Failure::Api).map(drop)
     }
 
+    /// Returns the number of messages in the stream.
+    pub fn count_messages(&mut self) -> Result<u64> {
+        let info = self.call(&format!("STREAM.INFO.{STREAM}"), "")?.map_err(Failure::Api)?;
+        let count = info.split_once(r#""messages":"#).and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
+        count.ok_or(Failure::Api(info))
+    }
+
     /// Creates a consumer on the stream.
     pub fn create_consumer(&mut self, name: &str, config: &str) -> Result<()> {
         let body = format!(r#"{{"stream_name":"{STREAM}","config":{config}}}"#);
