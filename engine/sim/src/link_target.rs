@@ -235,7 +235,7 @@ impl Server {
             ping_interval_ns: if is_remote { 5_000_000_000 } else { 0 },
             route_accounts: if index == PINNED_ROUTE { RouteAccounts::Pinned } else { RouteAccounts::Pooled(0) },
             remote: is_remote.then(|| remote.into()),
-            leaf: LeafnodeInfo { cluster: cluster.into(), isolated: false, site: site.into() },
+            leaf: LeafnodeInfo { cluster: cluster.into(), site: site.into(), ..LeafnodeInfo::default() },
             origin_support: OriginSupport { clustered: origins, on_unsubscribe: origins, unclustered: origins },
             peer_hash: peer_hash.into(),
             interest_only: has(Options::INTEREST_ONLY),

@@ -147,6 +147,13 @@ class LeafConnectHandler:
         is_system = (remote.account or GLOBAL_ACCOUNT) == self.directory.system_account
         return self.policy.extends_hub and is_system and not remote.hub and hub.domain == self.server.domain
 
+    def waits_for_streams(self, remote: RemoteOptions, hub: HubInfo) -> bool:
+        """Return whether a PUBACK needs this hub anyway, and can therefore wait for its streams too."""
+        sessions = self.policy.mqtt_sessions
+        if sessions is None or remote.hub or not hub.is_natsfleet:
+            return False
+        return sessions.are_at_hub(remote.account or GLOBAL_ACCOUNT, hub_domain=hub.domain)
+
     def reload(self, policy: LeafPolicy) -> None:
         """Apply a new policy and disconnect leafnodes whose authorization changed."""
         before, self.policy = self.policy, policy
@@ -386,7 +393,9 @@ class LeafConnectHandler:
             system=account.is_system,
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=LeafnodeInfo(peer.cluster.encode(), peer.isolated),
+            leaf=LeafnodeInfo(
+                peer.cluster.encode(), peer.isolated, waits_for_streams=self.waits_for_streams(remote, info)
+            ),
             # A server that dials in can claim to be a hub, so only the one that this server has dialed is believed.
             remote=RemoteServer(
                 peer.remote_name,
@@ -524,7 +533,12 @@ class LeafConnectHandler:
             system=account.is_system,
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=LeafnodeInfo(connect.cluster.encode(), peer.isolated, b"" if site is None else site.name.encode()),
+            leaf=LeafnodeInfo(
+                connect.cluster.encode(),
+                peer.isolated,
+                b"" if site is None else site.name.encode(),
+                waits_for_streams=connect.waits_for_streams and site is None and not peer.spoke,
+            ),
             remote=RemoteServer(
                 peer.remote_name, connect.traces, metadata=peer.metadata.with_authorization(authorized).encode()
             ),

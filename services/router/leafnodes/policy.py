@@ -23,6 +23,7 @@ from services.router.auth.directory import (
 )
 from services.router.auth.result import Rejected
 from services.router.leafnodes.protocol import SPACES_IN_CLUSTER, LeafConnect, has_whitespace
+from services.router.leafnodes.session_place import SessionPlace, find_session_place
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
 from services.shared.config.options.declarations import EdgeOptions
@@ -69,6 +70,8 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
     pinned_certs: tuple[str, ...] = ()
     """The pins of the leafnode listener."""
     edge: EdgeOptions | None = None
+    mqtt_sessions: SessionPlace | None = None
+    """None without MQTT."""
 
     def ping_interval_for(self, *, websocket: bool) -> int:
         """Return a connection's ping interval in nanoseconds. That of the `websocket` block wins where it applies."""
@@ -101,10 +104,12 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
     domain, has_jetstream = options.js_domain, options.jetstream is not None
     is_declared = bool(domain.name) or domain.extension_hint == "will_extend"
     may_extend = is_declared or (has_jetstream and options.cluster is not None)
+    extends_hub = may_extend and domain.extension_hint != "no_extend" and not open_accounts
+    has_system_remote = any(remote.account == directory.system_account for remote in leafnodes.remotes)
     return LeafPolicy(
         open_accounts=open_accounts,
         offers_jetstream=(is_declared or has_jetstream) and not open_accounts,
-        extends_hub=may_extend and domain.extension_hint != "no_extend" and not open_accounts,
+        extends_hub=extends_hub,
         directory=_with_leafnode_users(leafnodes, directory)
         if leafnodes.users
         else _with_client_users(options, leafnodes, directory),
@@ -113,6 +118,7 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
         min_version=leafnodes.min_version,
         isolate=leafnodes.isolate,
         edge=options.fleet.edge,
+        mqtt_sessions=find_session_place(options, may_extend=extends_hub and has_system_remote),
         pinned_certs=() if leafnodes.tls is None else leafnodes.tls.pinned_certs,
         ping_interval_ns=leafnodes.ping_interval_ns or options.ping_interval_ns,
         ping_max=leafnodes.ping_max if leafnodes.ping_max > 0 else options.ping_max,

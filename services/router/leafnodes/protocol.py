@@ -84,6 +84,8 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     extends_jetstream: bool = False
     """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
     sends_status: bool = False
+    waits_for_streams: bool = False
+    """The leafnode keeps its MQTT sessions at the hub, and asks which subjects the hub's streams store."""
 
 
 class ConnectCredentials(Struct, frozen=True, kw_only=True):
@@ -157,6 +159,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         traces=reader.integer("protocol") >= TRACING_PROTOCOL,
         extends_jetstream=reader.boolean("extends_jetstream"),
         sends_status=reader.boolean("sends_status"),
+        waits_for_streams=reader.boolean("waits_for_streams"),
     )
 
 
@@ -286,6 +289,7 @@ def encode_connect(
     credentials: ConnectCredentials,
     extends_jetstream: bool = False,
     sends_status: bool = False,
+    waits_for_streams: bool = False,
 ) -> bytes:
     """Encode the CONNECT sent to a hub."""
     return render(
@@ -308,6 +312,7 @@ def encode_connect(
             "deny_pub": tuple(deny_publish),
             "extends_jetstream": extends_jetstream or None,
             "sends_status": sends_status or None,
+            "waits_for_streams": waits_for_streams or None,
             "isolate": isolate,
             "compress_mode": compress_mode,
             "remote_account": remote_account,

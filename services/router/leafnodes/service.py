@@ -233,6 +233,7 @@ class LeafnodeService:
             credentials=build_credentials(url, secret, nonce=hub.nonce),
             extends_jetstream=self.connect_handler.extends(remote, hub),
             sends_status=hub.is_natsfleet and not remote.hub,
+            waits_for_streams=self.connect_handler.waits_for_streams(remote, hub),
         )
 
     def adopt(

@@ -113,6 +113,8 @@ class LeafnodeInfo(Struct, frozen=True):
     """Do not advertise the interest of other leafnodes to this server."""
     site: bytes = b""
     """Name of the enrolled site, one subject token, or empty. Set only on the hub's side of the connection."""
+    waits_for_streams: bool = False
+    """The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams."""
 
 
 class OriginSupport(Struct, frozen=True):

@@ -7,6 +7,7 @@ import signal
 import pytest
 import trio
 
+from tests.cluster.mqtt.test_topologies import leaf_and_hub, node, wait_until_linked
 from tests.kit.clusters import connected_client
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
@@ -232,3 +233,53 @@ async def test_publisher_waits_for_a_stream_in_another_cluster(fleet):
                 codes = [await publish_once(device, f"{name}/a", payload, 1) for payload in (b"1", b"2", b"3")]
             assert codes == [0, 0, QUOTA_EXCEEDED]
             assert await read_stream(js, name) == [b"1", b"2"]
+
+
+HUB = node("hub", domain="hub")
+LEAFNODE = node("leaf", mqtt="js_domain: hub")
+
+
+@pytest.mark.parametrize(("qos", "routers"), [(1, 1), (2, 3)])
+async def test_leafnode_whose_sessions_are_at_the_hub_waits_for_its_streams(qos, routers):
+    async with (
+        leaf_and_hub(LEAFNODE + f"fleet {{ routers: {routers} }}\n", HUB) as (leaf, hub),
+        jetstream_client(hub) as js,
+    ):
+        for _ in range(2 * routers):
+            name = unique()
+            await js.create_stream(name, max_msgs=2, discard="new")
+            async with connected_client(hub) as service:
+                await service.subscribe(f"{name}.*")
+                await check_full_stream(leaf, js, name, qos)
+                received = [await service.expect_message() for _ in range(3)]
+            assert [(each.payload, each.reply) for each in received] == [(b"1", ""), (b"2", ""), (b"end", "")]
+
+
+async def test_leafnode_waits_for_no_stream_that_its_message_does_not_reach(mqtt5):
+    rules = """
+        mappings { "MAPPED.a": "TARGET.a" }
+        no_auth_user: leaf
+        authorization { users: [
+            { user: app, password: app }
+            { user: leaf, password: leaf, permissions { publish: ["$MQTT.>", "$JS.>", "*", "MAPPED.>", "PLAIN.>"] } }
+        ] }
+    """
+    async with leaf_and_hub(LEAFNODE, HUB + rules) as (leaf, hub), jetstream_client(hub, "app") as js:
+        for name in ("DENIED", "MAPPED", "TARGET", "PLAIN"):
+            await js.create_stream(name)
+        device = await mqtt5(leaf)
+        for name in ("DENIED", "MAPPED", "PLAIN"):
+            assert await device.publish(f"{name}/a", "m", 1) == 0
+        await device.publish("PLAIN/a", "end", 0)
+        await js.wait_for_messages("PLAIN", 2)
+        assert [await read_stream(js, name) for name in ("DENIED", "MAPPED", "TARGET")] == [[], [], [b"m"]]
+        assert await read_stream(js, "PLAIN") == [b"m", b"end"]
+
+
+async def test_leafnode_with_sessions_of_its_own_does_not_depend_on_the_streams_of_its_hub(mqtt5):
+    async with leaf_and_hub(node("leaf", domain="edge"), HUB) as (leaf, hub), jetstream_client(hub) as js:
+        await js.create_stream("S", max_msgs=1, discard="new")
+        await wait_until_linked(leaf, hub)
+        device = await mqtt5(leaf)
+        assert [await device.publish("S/a", payload, 1) for payload in "12"] == [0, 0]
+        await js.wait_for_messages("S", 1)

@@ -55,6 +55,8 @@ pub struct LeafnodeInfo {
     pub isolated: bool,
     /// Name of the enrolled site, one subject token, or empty. Set only on the hub's side of the connection.
     pub site: Box<[u8]>,
+    /// The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams.
+    pub waits_for_streams: bool,
 }
 
 /// A route peer's support for leafnode origin clusters in protocol lines.

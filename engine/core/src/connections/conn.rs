@@ -14,7 +14,7 @@ use crate::connections::{LinkDelay, SiteInterest};
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
-use crate::protocol::claim::{is_claim, STREAM_QUEUE_PREFIX};
+use crate::protocol::claim::{is_claim, HUB_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
@@ -153,6 +153,11 @@ impl Conn {
     pub(crate) fn carries_queue(&self, queue: Option<&[u8]>) -> bool {
         let names_stream = queue.is_some_and(|name| name.starts_with(STREAM_QUEUE_PREFIX));
         !is_claim(queue) || self.follows_claims() || (names_stream && self.kind == ConnKind::Sibling)
+    }
+
+    /// Whether this is the interest with which a hub announces a stream that this server waits for.
+    pub(crate) fn announces_hub_stream(&self, queue: Option<&[u8]>) -> bool {
+        queue == Some(HUB_STREAM_QUEUE) && self.kind == ConnKind::LeafHub && self.admission.leaf.waits_for_streams
     }
 
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {

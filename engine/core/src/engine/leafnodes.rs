@@ -11,6 +11,7 @@ use crate::engine::rights::{needs_rights_check, to_parts, Headers, Verdict};
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
+use crate::protocol::claim::may_have_marks;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::{errors, ConnKind, GatewayReply, Message};
@@ -147,6 +148,9 @@ impl Engine {
         buffer: &[u8],
         now_ns: u64,
     ) {
+        if may_have_marks(Some(p.queues)) && self.pass_from_leafnode(slot, p, buffer, now_ns) {
+            return;
+        }
         let Some(conn) = self.conns.get(slot) else { return };
         let (account_id, from_cid, from_kind, cluster) =
             (conn.admission.account, conn.admission.cid, conn.kind, conn.site());

@@ -59,16 +59,17 @@ impl Engine {
         }
         let scope =
             account_id.and_then(|n| self.accounts.get(n)).map_or(SubjectScope::Open, |a| a.subject_scope(subject));
+        let name = queue.map(|(name, _)| name);
+        let is_hub_stream = self.conns.get(slot).is_some_and(|conn| conn.announces_hub_stream(name));
         let may_throttle = kind.is_role_link() || self.conns.get(slot).is_some_and(|conn| conn.admission.natsfleet);
         let is_extension =
             queue.is_some_and(|(name, _)| is_router_queue(name)) || (scope.is_internal() && kind.is_gateway());
-        if !scope.includes(kind) || (is_extension && !may_throttle) {
+        if !scope.includes(kind) || (is_extension && !may_throttle && !is_hub_stream) {
             return;
         }
         let is_deferred = self.conns.defers_interest(slot);
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
-        let name = queue.map(|(name, _)| name);
-        if !conn.carries_queue(name) {
+        if !conn.carries_queue(name) && !is_hub_stream {
             return;
         }
         let Some(account_id) = account_id.filter(|_| !is_deferred) else {

@@ -17,6 +17,41 @@ pub(crate) const API_CLAIM_SUBJECT: &[u8] = b"$NF.LEADS";
 pub(crate) const STREAM_QUEUE_PREFIX: &[u8] = b"$NF.CLAIM.STREAM.";
 /// With this queue name, a node's first router tells the others of interest behind a link that does not mark streams.
 pub(crate) const REMOTE_STREAM_QUEUE: &[u8] = b"$NF.CLAIM.STREAM.REMOTE";
+/// With this queue name, a hub tells a leafnode that waits for its streams which subjects an acking stream stores.
+pub(crate) const HUB_STREAM_QUEUE: &[u8] = b"$NF.CLAIM.STREAM.HUB";
+
+/// The last token of an announcement's queue name has this many letters, and then the number of the group.
+const LETTERS: usize = 2;
+
+/// The stream whose subject a subscription announces.
+pub(crate) struct Announcement<'a> {
+    pub stream: &'a [u8],
+    /// It differs from the subscription's account if the stream's account imports the subject.
+    pub account: &'a [u8],
+    /// The number of its group, unless it answers no publish.
+    pub acking_group: Option<u32>,
+}
+
+impl<'a> Announcement<'a> {
+    /// Parses the queue name of a subscription.
+    pub(crate) fn parse(queue: Option<&'a [u8]>) -> Option<Self> {
+        let (queue, details) = split_announcement(queue)?;
+        let mut names = queue.strip_prefix(STREAM_QUEUE_PREFIX)?.splitn(2, |&byte| byte == b'.');
+        let digits = std::str::from_utf8(details.get(LETTERS..)?).ok()?;
+        let acking_group = digits.parse::<u32>().ok().filter(|&group| group != 0);
+        Some(Self { stream: names.next()?, account: names.next()?, acking_group })
+    }
+}
+
+/// Splits the last token off the queue name of a subscription that announces a stream's subject.
+pub(crate) fn split_announcement(queue: Option<&[u8]>) -> Option<(&[u8], &[u8])> {
+    let queue = queue?;
+    if !queue.starts_with(STREAM_QUEUE_PREFIX) || queue == REMOTE_STREAM_QUEUE || queue == HUB_STREAM_QUEUE {
+        return None;
+    }
+    let dot = memchr::memrchr(b'.', queue)?;
+    queue.get(..dot).zip(queue.get(dot + 1..))
+}
 
 /// Identifies a Raft group in a supercluster: 32 bits of its meta group's ID, followed by the group's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -92,6 +127,10 @@ pub(crate) enum Mark {
     For(GroupKey),
     /// This copy is for everyone but the group's stream.
     Not(GroupKey),
+    /// This copy is only for the hub's stream of its subject.
+    ForHub,
+    /// This copy is for everyone but the hub's stream of its subject.
+    NotForHub,
     /// This copy of an API request is only for the group's leader, which executes it.
     Ask {
         group: GroupKey,
@@ -139,6 +178,8 @@ impl Mark {
                 term: number().unwrap_or(0),
                 receipt: number().and_then(Receipt::from_id),
             },
+            "FORHUB" => Self::ForHub,
+            "NOTHUB" => Self::NotForHub,
             "ASKED" => Self::Asked,
             "UPTO" => Self::UpTo(number()?.try_into().ok()?),
             _ => return None,
@@ -149,7 +190,7 @@ impl Mark {
     pub(crate) fn addressee(self) -> Option<GroupKey> {
         match self {
             Self::For(group) | Self::Ask { group, .. } => Some(group),
-            Self::Not(_) | Self::Asked | Self::UpTo(_) => None,
+            Self::Not(_) | Self::ForHub | Self::NotForHub | Self::Asked | Self::UpTo(_) => None,
         }
     }
 }
@@ -162,6 +203,8 @@ impl fmt::Display for Mark {
             Self::Ask { group, term, receipt } => {
                 write!(out, "{PREFIX}ASK.{}.{term}.{}", group.0, receipt.map_or(0, Receipt::id))
             }
+            Self::ForHub => write!(out, "{PREFIX}FORHUB"),
+            Self::NotForHub => write!(out, "{PREFIX}NOTHUB"),
             Self::Asked => write!(out, "{PREFIX}ASKED"),
             Self::UpTo(number) => write!(out, "{PREFIX}UPTO.{number}"),
         }
@@ -199,7 +242,9 @@ mod tests {
         let group = GroupKey(7 << 32 | 9);
         let waited = Mark::Ask { group, term: 3, receipt: Some(Receipt::new(u64::MAX)) };
         let marks = [Mark::For(group), Mark::Not(group), Mark::ask(group), waited, Mark::Asked, Mark::UpTo(9)];
-        let list = format!("workers {} $NF.CLAIM.FOR.x", marks.map(|mark| mark.to_string()).join(" "));
+        let marks = [&marks[..], &[Mark::ForHub, Mark::NotForHub]].concat();
+        let names: Vec<String> = marks.iter().map(Mark::to_string).collect();
+        let list = format!("workers {} $NF.CLAIM.FOR.x", names.join(" "));
         assert!(may_have_marks(Some(list.as_bytes())) && !may_have_marks(Some(b"a_long_queue_name")));
         assert_eq!(Mark::all_in(list.as_bytes()).collect::<Vec<_>>(), marks);
         assert_eq!(Mark::parse(b"$NF.CLAIM.ASK.9"), Some(Mark::ask(GroupKey(9))));

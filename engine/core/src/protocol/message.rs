@@ -6,6 +6,8 @@ use crate::transport::outbuf::BORROW_MIN;
 
 /// The header block of the response to a request that has no subscribers.
 pub(crate) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
+/// A hub's response to a leafnode's copy for a stream that it does not have.
+pub(crate) const NO_STREAM: &[u8] = b"NATS/1.0 404 No Stream\r\n\r\n";
 
 /// A message being delivered.
 #[derive(Clone, Copy)]

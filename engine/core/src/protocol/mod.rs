@@ -22,4 +22,4 @@ pub mod trace_headers;
 pub use conn_kind::ConnKind;
 pub use connect::ConnectOptions;
 pub(crate) use gateway_reply::{GatewayReply, ReplyMap, GATEWAY_REPLY_PREFIX, RECENT_NS, REPLY_AT, SERVER_AT};
-pub(crate) use message::{header_fields, lists_queue, push_tail, Message, NO_RESPONDERS};
+pub(crate) use message::{header_fields, lists_queue, push_tail, Message, NO_RESPONDERS, NO_STREAM};

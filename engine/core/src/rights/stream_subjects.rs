@@ -6,15 +6,11 @@ use std::collections::BTreeSet;
 
 use super::withdrawn_subjects::WithdrawnSubjects;
 use crate::connections::{Conn, Sub, Subscriptions};
-use crate::mqtt::headers::parse_number;
-use crate::protocol::claim::{REMOTE_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
+use crate::protocol::claim::{split_announcement, HUB_STREAM_QUEUE, REMOTE_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
 use crate::protocol::ConnKind;
 use crate::subjects::subject;
 
-/// The last token of an announcement's queue name has this many letters, and then the number of the group.
-const LETTERS: usize = 2;
-
-/// One of those letters, which says what else can remove the stream's messages.
+/// A letter in the last token of an announcement's queue name, which says what else can remove the stream's messages.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
 pub(super) enum Removal {
@@ -28,40 +24,14 @@ pub(crate) struct StreamSubjects {
     /// The subscriptions that announce them, as pairs of the queue name and the ID.
     subs: BTreeSet<(Box<[u8]>, u32)>,
     additions: u64,
+    /// The number of subscriptions that announce the streams of a hub.
+    hub_subs: usize,
     pub withdrawn: WithdrawnSubjects,
-}
-
-/// The stream whose subject a subscription announces.
-pub(crate) struct Announcement<'a> {
-    pub stream: &'a [u8],
-    /// It differs from the subscription's account if the stream's account imports the subject.
-    pub account: &'a [u8],
-    /// The number of its group, unless it answers no publish.
-    pub acking_group: Option<u32>,
-}
-
-impl<'a> Announcement<'a> {
-    pub(crate) fn of(sub: &'a Sub) -> Option<Self> {
-        let (queue, details) = split_queue(sub)?;
-        let mut names = queue.strip_prefix(STREAM_QUEUE_PREFIX)?.splitn(2, |&byte| byte == b'.');
-        let acking_group = parse_number(details.get(LETTERS..)?).filter(|&group| group != 0);
-        Some(Self { stream: names.next()?, account: names.next()?, acking_group })
-    }
-}
-
-/// Splits the last token off the queue name of a subscription that announces a stream's subject.
-fn split_queue(sub: &Sub) -> Option<(&[u8], &[u8])> {
-    let queue = sub.queue.as_deref()?;
-    if !queue.starts_with(STREAM_QUEUE_PREFIX) || queue == REMOTE_STREAM_QUEUE {
-        return None;
-    }
-    let dot = memchr::memrchr(b'.', queue)?;
-    queue.get(..dot).zip(queue.get(dot + 1..))
 }
 
 /// Returns the queue name of a subscription that announces a stream's subject, without its last token.
 pub(super) fn announcing_queue(sub: &Sub) -> Option<&[u8]> {
-    split_queue(sub).map(|(queue, _)| queue)
+    split_announcement(sub.queue.as_deref()).map(|(queue, _)| queue)
 }
 
 /// Returns the queue name under which a stream's subjects are announced, without its last token.
@@ -71,7 +41,7 @@ pub(super) fn queue_of(stream: &[u8], account_name: &[u8]) -> Vec<u8> {
 
 /// Whether `sub` announces a stream that removes messages in this way.
 pub(super) fn announces(sub: &Sub, removal: Removal) -> bool {
-    split_queue(sub).is_some_and(|(_, details)| details.contains(&(removal as u8)))
+    split_announcement(sub.queue.as_deref()).is_some_and(|(_, details)| details.contains(&(removal as u8)))
 }
 
 /// Whether interest may be that of a stream which nothing announces. It is that of `conn`, or of a leafnode behind it.
@@ -97,6 +67,9 @@ impl StreamSubjects {
         if let Some(queue) = announcing_queue(sub) {
             self.subs.insert((queue.into(), id));
             self.additions += 1;
+        } else if sub.queue.as_deref() == Some(HUB_STREAM_QUEUE) {
+            self.hub_subs += 1;
+            self.additions += 1;
         }
     }
 
@@ -104,7 +77,13 @@ impl StreamSubjects {
         if let Some(queue) = announcing_queue(sub) {
             self.subs.remove(&(queue.into(), id));
             self.withdrawn.insert(sub.account, &sub.subject);
+        } else if sub.queue.as_deref() == Some(HUB_STREAM_QUEUE) {
+            self.hub_subs = self.hub_subs.saturating_sub(1);
         }
+    }
+
+    pub(crate) fn has_hub_streams(&self) -> bool {
+        self.hub_subs > 0
     }
 
     /// Returns how many announcements have arrived so far.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::accounts::Accounts;
+use crate::accounts::{Account, Accounts};
 use crate::cluster::interest::{
     interest_key, propagates_to_exporters, push_interest, send_lines, split_interest, InterestOwner, InterestRef,
     SubRef,
@@ -19,6 +19,7 @@ use crate::collections::budget::Budget;
 use crate::collections::hash::seeded_state;
 use crate::collections::split_map::SplitMap;
 use crate::connections::{Conn, Connections, Subscriptions};
+use crate::protocol::claim::{Announcement, HUB_STREAM_QUEUE};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
 use crate::subjects::permissions::Permissions;
 
@@ -96,7 +97,7 @@ impl LeafnodeInterest {
         subs: &Subscriptions,
         budget: &mut Budget,
     ) {
-        let system = accounts.get(account_id).is_some_and(|account| account.system);
+        let account = accounts.get(account_id);
         for (id, sub) in subs.iter_from(self.counted_below) {
             if budget.is_exhausted() {
                 self.counted_below = id;
@@ -112,9 +113,8 @@ impl LeafnodeInterest {
             let own = (sub.account == account_id).then_some((owner, &*sub.subject));
             let imported = imported.iter().filter(|(to, _)| *to == account_id && propagates_to_exporters(owner.kind));
             for (owner, subject) in own.into_iter().chain(imported.map(|(_, it)| (owner.in_exporter(), &it[..]))) {
-                let queue = sub.queue.as_deref();
-                if let Some(source) = Source::of(owner, system, subject, queue) {
-                    self.adjust(conns, source, &interest_key(subject, queue), sub.weight.max(1).into());
+                if let Some((source, key)) = find_entry(owner, account, subject, sub.queue.as_deref()) {
+                    self.adjust(conns, source, &key, sub.weight.max(1).into());
                 }
             }
         }
@@ -143,9 +143,9 @@ impl Leafnodes {
         let Some(AccountLeafnodes { interest: Some(table), .. }) = self.by_account.get_mut(account_id as usize) else {
             return;
         };
-        let system = accounts.get(account_id).is_some_and(|account| account.system);
-        if let Some(source) = Source::of(owner, system, subject, queue).filter(|_| owner.sub_id < table.counted_below) {
-            self.fanout += table.adjust(conns, source, &interest_key(subject, queue), delta);
+        let entry = find_entry(owner, accounts.get(account_id), subject, queue);
+        if let Some((source, key)) = entry.filter(|_| owner.sub_id < table.counted_below) {
+            self.fanout += table.adjust(conns, source, &key, delta);
         }
     }
 
@@ -227,6 +227,23 @@ impl Leafnodes {
         }
         table.implicit = after;
     }
+}
+
+/// Returns the source and the key under which interest counts, or `None` if no leafnode connection gets it.
+fn find_entry(
+    owner: InterestOwner,
+    account: Option<&Account>,
+    subject: &[u8],
+    queue: Option<&[u8]>,
+) -> Option<(Source, Vec<u8>)> {
+    let account = account?;
+    if let Some(announced) = Announcement::parse(queue) {
+        // The common queue name keeps the names of the hub's streams and accounts from the leafnode.
+        let is_awaited = announced.acking_group.is_some() && *announced.account == *account.name;
+        return is_awaited.then(|| (Source::STREAMS, interest_key(subject, Some(HUB_STREAM_QUEUE))));
+    }
+    let source = Source::of(owner, account.system, subject, queue)?;
+    Some((source, interest_key(subject, queue)))
 }
 
 fn push_line(out: &mut Vec<u8>, key: &[u8], weight: u64) {

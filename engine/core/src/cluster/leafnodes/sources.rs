@@ -18,9 +18,11 @@ enum Class {
     Leafnode,
     /// Hubs, and the leafnodes of the cluster's other nodes.
     Distant,
+    /// The announcements of the account's acking streams.
+    Streams,
 }
 
-const CLASSES: [Class; 4] = [Class::Local, Class::Remote, Class::Leafnode, Class::Distant];
+const CLASSES: [Class; 5] = [Class::Local, Class::Remote, Class::Leafnode, Class::Distant, Class::Streams];
 
 /// The connections from which some interest is withheld, because it is their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +52,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) const LOCAL: Self = Self { home: Home::None, class: Class::Local };
+    pub(super) const STREAMS: Self = Self { home: Home::None, class: Class::Streams };
 
     /// Returns `None` if no leafnode connection gets this interest. `system` says that the account is the system account.
     pub(super) fn of(owner: InterestOwner, system: bool, subject: &[u8], queue: Option<&[u8]>) -> Option<Self> {
@@ -75,12 +78,14 @@ pub(super) struct Receiver {
     home: Home,
     is_hub: bool,
     is_isolated: bool,
+    waits_for_streams: bool,
 }
 
 impl Receiver {
     pub(super) fn new(slot: u32, conn: &Conn) -> Self {
         let (is_hub, is_isolated) = (conn.kind == ConnKind::LeafHub, conn.admission.leaf.isolated);
-        Self { home: Home::new(conn.cluster(), Some(slot)), is_hub, is_isolated }
+        let waits_for_streams = conn.admission.leaf.waits_for_streams;
+        Self { home: Home::new(conn.cluster(), Some(slot)), is_hub, is_isolated, waits_for_streams }
     }
 
     fn gets_class(self, class: Class) -> bool {
@@ -89,6 +94,7 @@ impl Receiver {
             Class::Remote => !self.is_hub,
             Class::Leafnode => !self.is_isolated,
             Class::Distant => !self.is_hub && !self.is_isolated,
+            Class::Streams => !self.is_hub && self.waits_for_streams,
         }
     }
 

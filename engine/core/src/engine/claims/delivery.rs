@@ -11,7 +11,7 @@ use crate::monitoring::RefusalCause;
 use crate::protocol::claim::{Claim, GroupKey, Mark, API_CLAIM_SUBJECT};
 use crate::protocol::requester_header::{with_requester, without_requester, SYSTEM_COPY};
 use crate::protocol::trace_headers::with_trace_disabled;
-use crate::protocol::{ConnKind, Message, NO_RESPONDERS};
+use crate::protocol::{ConnKind, Message, NO_RESPONDERS, NO_STREAM};
 use crate::role_link::api_gate::unavailable_response;
 use crate::role_link::api_interest::{ApiInterest, LOCAL_API_PREFIX};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
@@ -35,6 +35,8 @@ pub(super) enum Cause {
     Late,
     /// The stream no longer takes its subject.
     NoReceiver,
+    /// A leafnode has meant it for a stream that the hub does not have.
+    NoStream,
 }
 
 #[derive(Debug)]
@@ -77,11 +79,11 @@ impl Engine {
     ) -> (u64, bool) {
         let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
         let mut marks: Vec<Mark> = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b"")).collect();
-        let skips_stream = self.claims.skips_acking_streams || mark_of_sibling(message).is_some();
-        if skips_stream {
-            let stream = self.find_acking_stream(message.account, message.subject);
-            marks.extend(stream.map(|stream| Mark::Not(stream.group)));
-        }
+        let skips_stream = self.claims.skips_acking_streams
+            || mark_of_sibling(message).is_some()
+            || self.is_stored_by_leafnode(message);
+        let skipped = if skips_stream { self.find_acking_stream(message.account, message.subject) } else { None };
+        marks.extend(skipped.map(|stream| Mark::Not(stream.group)));
         let decided = self.choose_leaders(message, match_id, requester, &marks);
         for &(mark, leader) in &decided {
             self.with_leaders_headers(message, requester, leader, |engine, message| {
@@ -93,7 +95,10 @@ impl Engine {
         marks.extend(self.claims.table.newest_group_for(message.from).filter(|_| is_change(message)).map(Mark::UpTo));
         let is_answered = marks.contains(&Mark::Asked) || (requester == Some(SYSTEM_COPY) && self.has_meta_claim());
         let skips_nodes = is_answered && self.is_unwatched(message.account, message.subject);
-        self.claims.marks = Some(CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream));
+        let served_hub = self.find_served_hub(message);
+        marks.extend(served_hub.map(|_| Mark::NotForHub));
+        let copy_marks = CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream);
+        self.claims.marks = Some(copy_marks.skipping_hub_stream(served_hub));
         let (receivers, has_services) = self.dispatch(local, message, match_id, requester);
         self.claims.marks = None;
         (receivers + decided.len() as u64, has_services)
@@ -250,6 +255,9 @@ impl Engine {
     /// Takes a copy that is addressed to a leader one step further. Returns false if the message is no such copy.
     #[cold]
     pub(in crate::engine) fn pass_to_leader(&mut self, message: &Message<'_>) -> bool {
+        if self.pass_to_hub(message) {
+            return true;
+        }
         if let Some(Mark::For(_)) = mark_of_sibling(message) {
             if let Some(stream) = self.find_acking_stream(message.account, message.subject) {
                 self.send_to_stream(message, stream);
@@ -418,6 +426,10 @@ impl Engine {
                 Cause::TooManyWaiting => "a message because too many wait for the leader of its stream",
                 Cause::Late => "a request that was delayed while the leader of its stream changed",
                 Cause::NoReceiver => "",
+                Cause::NoStream => {
+                    self.publish_internal(message.account, &message.reply, b"", NO_STREAM.len(), NO_STREAM, now_ns);
+                    continue;
+                }
             };
             if cause != Cause::NoReceiver {
                 self.conns.count_refusal_in(message.account, RefusalCause::NoLeader, &message.subject);

@@ -1,6 +1,7 @@
 //! Follows claims, suspends them, and keeps the interest of a group that has no leader (`docs/design/raft.md#claims`).
 
 mod delivery;
+mod hub_streams;
 mod output;
 mod streams;
 
@@ -33,6 +34,8 @@ pub(super) struct ClaimState {
     pub marks: Option<CopyMarks>,
     /// Set while a message is published that the acking streams have got a copy of.
     skips_acking_streams: bool,
+    /// Set with it if the stream of a hub has got one too.
+    skips_hub_stream: bool,
     /// Messages whose senders are yet to get an error.
     refused: Vec<delivery::Refusal>,
 }

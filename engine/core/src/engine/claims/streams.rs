@@ -3,9 +3,8 @@
 
 use super::delivery::api_claim_of;
 use crate::engine::Engine;
-use crate::protocol::claim::{GroupKey, Mark};
+use crate::protocol::claim::{Announcement, GroupKey, Mark};
 use crate::protocol::{ConnKind, Message};
-use crate::rights::Announcement;
 use crate::role_link::supercluster::shares_meta_group;
 
 /// A stream that answers the publishes on its subjects.
@@ -22,9 +21,8 @@ impl Engine {
         let account = self.accounts.get(account_id)?;
         let mut newest: Option<(u32, Announcement<'_>, u32)> = None;
         self.subs.for_each_match(account, subject, |_, sub| {
-            let Some(announced) = Announcement::of(sub).filter(|announced| *announced.account == *account.name) else {
-                return;
-            };
+            let announced = Announcement::parse(sub.queue.as_deref());
+            let Some(announced) = announced.filter(|announced| *announced.account == *account.name) else { return };
             let Some(number) = announced.acking_group else { return };
             let is_from_gateway = self.conns.get(sub.conn).is_some_and(|conn| conn.kind.is_gateway());
             if is_from_gateway && !shares_meta_group(&self.conns, sub.conn) {
@@ -75,9 +73,12 @@ impl Engine {
     }
 
     /// Calls `publish`, whose message then reaches no acking stream, also in the accounts whose services it imports.
-    pub(in crate::engine) fn without_acking_streams(&mut self, publish: impl FnOnce(&mut Self)) {
+    /// It still reaches that of a hub, unless it `skips_hub`.
+    pub(in crate::engine) fn without_acking_streams(&mut self, skips_hub: bool, publish: impl FnOnce(&mut Self)) {
         self.claims.skips_acking_streams = true;
+        self.claims.skips_hub_stream = skips_hub;
         publish(self);
         self.claims.skips_acking_streams = false;
+        self.claims.skips_hub_stream = false;
     }
 }

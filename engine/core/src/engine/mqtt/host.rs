@@ -139,9 +139,9 @@ impl Host for SessionHost<'_> {
         self.engine.publish_parts(self.slot.unwrap_or(self.store.slot), message, reply, self.now_ns);
     }
 
-    fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8]) {
+    fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8], skips_hub: bool) {
         let (slot, now_ns) = (self.slot.unwrap_or(self.store.slot), self.now_ns);
-        self.engine.without_acking_streams(|engine| {
+        self.engine.without_acking_streams(skips_hub, |engine| {
             engine.publish_parts(slot, message, reply, now_ns);
         });
     }

@@ -19,11 +19,14 @@ impl Engine {
     ) -> Vec<Destination> {
         let mut found = Vec::new();
         if self.find_acking_stream(account, message.subject).is_some() {
-            found.push(Destination { account, subject: message.subject.into() });
+            found.push(Destination::local(account, message.subject));
+        }
+        if self.find_storing_hub(account, message.subject).is_some() {
+            found.push(Destination { account, subject: message.subject.into(), is_at_hub: true });
         }
         let mut imports = self.list_service_imports(account, message.subject);
         let mut at = 0;
-        while let Some(Destination { account: exporter, subject }) = imports.get(at).cloned() {
+        while let Some(Destination { account: exporter, subject, .. }) = imports.get(at).cloned() {
             at += 1;
             if at > SERVICE_IMPORTS_MAX {
                 break;
@@ -40,7 +43,7 @@ impl Engine {
             let Some(subject) = self.accounts.map_subject(&mut self.rng, exporter, subject.into()) else { continue };
             imports.extend(self.list_service_imports(exporter, &subject));
             if is_mapped || self.find_acking_stream(exporter, &subject).is_some() {
-                found.push(Destination { account: exporter, subject: subject.into() });
+                found.push(Destination::local(exporter, subject));
             }
         }
         found
@@ -54,7 +57,7 @@ impl Engine {
             for service in matches.iter().filter_map(|&at| imported.imports.services.get(at as usize)) {
                 let mut remote = Vec::new();
                 service.write_remote_subject(subject, &mut remote);
-                found.push(Destination { account: service.spec.exporter, subject: remote.into() });
+                found.push(Destination::local(service.spec.exporter, remote));
             }
         });
         found
@@ -69,6 +72,10 @@ impl Engine {
         reply: &[u8],
         now_ns: u64,
     ) -> Sent {
+        if to.is_at_hub {
+            let is_sent = self.with_copy((slot, to), message, reply, now_ns, Self::send_to_hub_stream);
+            return if is_sent { Sent::Yes } else { Sent::NoStream };
+        }
         let Some(stream) = self.find_acking_stream(to.account, &to.subject) else { return Sent::NoStream };
         let mut imported_reply = None;
         if to.account != account && !reply.is_empty() {
@@ -84,7 +91,25 @@ impl Engine {
             imported_reply = Some(self.open_response(response, now_ns).1);
         }
         let reply = imported_reply.as_deref().unwrap_or(reply);
-        let has_receiver = self.with_frame(message, reply, |engine, frame| {
+        let has_receiver =
+            self.with_copy((slot, to), message, reply, now_ns, |engine, copy| engine.send_to_stream(copy, stream));
+        if has_receiver {
+            Sent::Yes
+        } else {
+            Sent::NoReceiver
+        }
+    }
+
+    /// Calls `send` with the message as the store connection `slot` would publish it at a destination.
+    fn with_copy(
+        &mut self,
+        (slot, to): (u32, &Destination),
+        message: Parts<'_>,
+        reply: &[u8],
+        now_ns: u64,
+        send: impl FnOnce(&mut Self, &Message<'_>) -> bool,
+    ) -> bool {
+        self.with_frame(message, reply, |engine, frame| {
             let copy = Message {
                 reply,
                 header_bytes: frame.header_bytes,
@@ -94,12 +119,8 @@ impl Engine {
                 now_ns,
                 ..Message::empty(slot, to.account, &to.subject, ConnKind::Link)
             };
-            engine.send_to_stream(&copy, stream)
-        });
-        match has_receiver {
-            true => Sent::Yes,
-            false => Sent::NoReceiver,
-        }
+            send(engine, &copy)
+        })
     }
 
     /// Publishes a stream's response to the reply subject that its message would have had.

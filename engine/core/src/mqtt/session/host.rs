@@ -18,6 +18,15 @@ pub(crate) struct Parts<'a> {
 pub(crate) struct Destination {
     pub account: u32,
     pub subject: Box<[u8]>,
+    /// The stream is at the hub that has the session.
+    pub is_at_hub: bool,
+}
+
+impl Destination {
+    /// A destination in the JetStream that this server belongs to.
+    pub fn local(account: u32, subject: impl Into<Box<[u8]>>) -> Self {
+        Self { account, subject: subject.into(), is_at_hub: false }
+    }
 }
 
 /// What has become of the copy for a [`Destination`].
@@ -110,11 +119,12 @@ pub(crate) trait Host {
     fn request(&mut self, message: Parts<'_>, token: Option<Token>) -> bool;
     /// Publishes a message of the client, whose subject is already mapped and permitted.
     fn publish(&mut self, message: Parts<'_>, reply: &[u8]);
-    /// Like `publish`, for a message that the streams at its destinations have got already.
-    fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8]);
+    /// Like `publish`, for a message that the streams at its destinations have got already. The hub's stream
+    /// gets it unless it `skips_hub`.
+    fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8], skips_hub: bool);
     /// Returns a number that grows whenever a subject may have got a stream.
     fn announced_streams(&self) -> u64;
-    /// Returns where the user's streams store a message of the client, in its account and through service imports.
+    /// Returns where the user's streams store a message of the client, in its account, through service imports and at a hub.
     fn list_destinations(&mut self, message: Parts<'_>, has_reply: bool) -> Vec<Destination>;
     fn send_to_stream(&mut self, to: &Destination, message: Parts<'_>, reply: &[u8]) -> Sent;
     /// Publishes a stream's response to the reply subject of a client's message.

@@ -12,8 +12,8 @@ use crate::mqtt::session::host::{Host, Parts, Token};
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::store::{Attempt, Failure, PubAck};
 use crate::mqtt::session::stream_copies::StreamCopies;
-use crate::protocol::header_fields;
 use crate::protocol::publisher_header::{restamp, Stamp};
+use crate::protocol::{header_fields, NO_STREAM};
 use crate::subjects::reserved::{MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 
 /// Input pauses at this many waiting messages. It is also the server's Receive Maximum.
@@ -157,6 +157,19 @@ impl Item {
         self.awaits_response = self.copies.is_awaited();
         has_receiver && needs_answer
     }
+
+    fn on_answer(&mut self, host: &mut impl Host, index: u16, headers: &[u8], payload: &[u8]) {
+        let response = PubAck::parse_sole(headers, payload);
+        if response == PubAck::Ignored || !self.copies.on_answer(index) {
+            return;
+        }
+        if let PubAck::Rejected(error) = response {
+            self.error = Some(error);
+        }
+        if let Some(message) = self.message.as_ref().filter(|message| !message.reply.is_empty()) {
+            host.relay_response(Parts { subject: &message.reply, headers, payload });
+        }
+    }
 }
 
 /// The steps of a batch. A new subscriber either gets a message live or finds it retained, because it is retained first.
@@ -288,15 +301,10 @@ impl Inbound {
         let Some(batch) = self.batch.as_mut().filter(|batch| batch.step.is_for_user_streams()) else { return };
         let item = number.checked_sub(self.first).and_then(|at| self.queue.get_mut(usize::try_from(at).ok()?));
         let Some(item) = item else { return };
-        let response = PubAck::parse_sole(headers, payload);
-        if response == PubAck::Ignored || !item.copies.on_answer(index) {
-            return;
-        }
-        if let PubAck::Rejected(error) = response {
-            item.error = Some(error);
-        }
-        if let Some(message) = item.message.as_ref().filter(|message| !message.reply.is_empty()) {
-            host.relay_response(Parts { subject: &message.reply, headers, payload });
+        if headers == NO_STREAM {
+            item.copies.on_absent(index);
+        } else {
+            item.on_answer(host, index, headers, payload);
         }
         if item.awaits_response && !item.copies.is_awaited() {
             item.awaits_response = false;
@@ -345,10 +353,7 @@ impl Inbound {
         let mut unanswered = 0;
         for item in self.queue.iter_mut().take(length).filter(|item| item.error.is_none()) {
             let Some(message) = item.message.as_ref().filter(|message| !message.is_will) else { continue };
-            if item.copies.is_empty() {
-                item.copies =
-                    StreamCopies::new(host.list_destinations(message.live_parts(), !message.reply.is_empty()));
-            }
+            item.copies.add(host.list_destinations(message.live_parts(), !message.reply.is_empty()));
             item.awaits_response = item.copies.is_open();
             unanswered += usize::from(item.awaits_response);
         }
@@ -473,6 +478,6 @@ fn publish(host: &mut impl Host, item: &Item) {
     let Some(message) = &item.message else { return };
     match item.copies.is_empty() {
         true => host.publish(message.live_parts(), &message.reply),
-        false => host.publish_to_subscribers(message.live_parts(), &message.reply),
+        false => host.publish_to_subscribers(message.live_parts(), &message.reply, item.copies.has_reached_hub()),
     }
 }

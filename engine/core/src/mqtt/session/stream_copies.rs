@@ -15,8 +15,13 @@ enum State {
 pub(super) struct StreamCopies(Vec<(Destination, State)>);
 
 impl StreamCopies {
-    pub fn new(destinations: Vec<Destination>) -> Self {
-        Self(destinations.into_iter().map(|destination| (destination, State::Unsent)).collect())
+    /// Adds the destinations in the accounts that have none yet. A mapping may choose another subject each time.
+    pub fn add(&mut self, mut destinations: Vec<Destination>) {
+        let is_known = |new: &Destination| {
+            self.0.iter().any(|(known, _)| known.account == new.account && known.is_at_hub == new.is_at_hub)
+        };
+        destinations.retain(|destination| !is_known(destination));
+        self.0.extend(destinations.into_iter().map(|destination| (destination, State::Unsent)));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -26,6 +31,10 @@ impl StreamCopies {
     /// Whether a stream may still have to get the message.
     pub fn is_open(&self) -> bool {
         self.0.iter().any(|(_, state)| *state != State::Done)
+    }
+
+    pub fn has_reached_hub(&self) -> bool {
+        self.0.iter().any(|(destination, state)| destination.is_at_hub && *state == State::Done)
     }
 
     pub fn is_awaited(&self) -> bool {
@@ -54,6 +63,14 @@ impl StreamCopies {
             };
         }
         has_receiver
+    }
+
+    /// Notes that the hub has found no stream for a copy.
+    pub fn on_absent(&mut self, index: u16) {
+        if let Some((Destination { is_at_hub: true, .. }, state @ State::Awaited)) = self.0.get_mut(usize::from(index))
+        {
+            *state = State::Unsent;
+        }
     }
 
     /// Notes a stream's answer. Returns false if none was awaited.

@@ -24,17 +24,23 @@ pub(crate) struct CopyMarks {
     pub(super) awaits_swap: bool,
     /// The stream of the subject has got a copy of its own from this node.
     skips_stream: bool,
+    /// The client ID of the connection behind which a hub's stream has got such a copy.
+    served_hub: Option<u64>,
 }
 
 impl CopyMarks {
     pub(crate) fn new(marks: &[Mark], skips_nodes: bool) -> Self {
         let awaits_swap = marks.iter().any(|mark| matches!(mark, Mark::Not(group) if group.is_swap()));
         let list = marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" ");
-        Self { list, skips_nodes, awaits_swap, skips_stream: false }
+        Self { list, skips_nodes, awaits_swap, skips_stream: false, served_hub: None }
     }
 
     pub(crate) fn skipping_stream(self, skips_stream: bool) -> Self {
         Self { skips_stream, ..self }
+    }
+
+    pub(crate) fn skipping_hub_stream(self, served_hub: Option<u64>) -> Self {
+        Self { served_hub, ..self }
     }
 
     /// Returns what to add to the queue list of a peer's copy.
@@ -42,6 +48,7 @@ impl CopyMarks {
         let is_marked = match &conn.gateway {
             // Another meta group may have a stream with the same number.
             Some(gateway) if self.skips_stream && !gateway.shares_meta_group => false,
+            _ if self.served_hub == Some(conn.admission.cid) => true,
             _ => conn.follows_claims() || (self.skips_stream && conn.kind == ConnKind::Sibling),
         };
         (is_marked && !self.list.is_empty()).then_some(self.list.as_bytes())
@@ -78,7 +85,8 @@ pub(super) fn admits(queues: &[u8], tag: u64) -> bool {
         Mark::Not(group) => number != Some(group.number()),
         Mark::Ask { .. } => tag == REQUEST_TAG,
         Mark::Asked => tag != REQUEST_TAG,
-        Mark::UpTo(_) => true,
+        Mark::ForHub => false,
+        Mark::NotForHub | Mark::UpTo(_) => true,
     })
 }
 
