@@ -98,10 +98,18 @@ impl Engine {
         let served_hub = self.find_served_hub(message);
         marks.extend(served_hub.map(|_| Mark::NotForHub));
         let copy_marks = CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream);
-        self.claims.marks = Some(copy_marks.skipping_hub_stream(served_hub));
+        let skips_link = skipped.is_some() && self.has_no_other_stream(message);
+        self.claims.marks = Some(copy_marks.skipping_hub_stream(served_hub).skipping_link(skips_link));
         let (receivers, has_services) = self.dispatch(local, message, match_id, requester);
         self.claims.marks = None;
         (receivers + decided.len() as u64, has_services)
+    }
+
+    /// Returns whether nothing in a jetstream_node can want a message but the stream of its subject. The subjects of an
+    /// account's streams do not overlap.
+    fn has_no_other_stream(&self, message: &Message<'_>) -> bool {
+        let has_importers = self.accounts.get(message.account).is_some_and(|account| account.importers.is_some());
+        !has_importers && !message.subject.starts_with(b"$")
     }
 
     /// Returns the leaders to which this router must take a message, each with the mark of its copy.

@@ -54,6 +54,9 @@ impl Dispatcher<'_> {
             // This drops the message and logs it.
             return self.forward(message, prefix, peer, queues);
         }
+        if conn.kind == ConnKind::JetStream && self.marks.is_some_and(|marks| marks.skips_link) {
+            return true;
+        }
         let is_same_subject = arguments(prefix).next_back() == Some(message.subject);
         if is_same_subject && leads_to_node(conn.kind) && self.marks.is_some_and(|marks| marks.skips_nodes) {
             return false;

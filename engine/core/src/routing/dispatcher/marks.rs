@@ -26,13 +26,15 @@ pub(crate) struct CopyMarks {
     skips_stream: bool,
     /// The client ID of the connection behind which a hub's stream has got such a copy.
     served_hub: Option<u64>,
+    /// This node's jetstream_node would only drop such a copy.
+    pub(super) skips_link: bool,
 }
 
 impl CopyMarks {
     pub(crate) fn new(marks: &[Mark], skips_nodes: bool) -> Self {
         let awaits_swap = marks.iter().any(|mark| matches!(mark, Mark::Not(group) if group.is_swap()));
         let list = marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" ");
-        Self { list, skips_nodes, awaits_swap, skips_stream: false, served_hub: None }
+        Self { list, skips_nodes, awaits_swap, skips_stream: false, served_hub: None, skips_link: false }
     }
 
     pub(crate) fn skipping_stream(self, skips_stream: bool) -> Self {
@@ -41,6 +43,10 @@ impl CopyMarks {
 
     pub(crate) fn skipping_hub_stream(self, served_hub: Option<u64>) -> Self {
         Self { served_hub, ..self }
+    }
+
+    pub(crate) fn skipping_link(self, skips_link: bool) -> Self {
+        Self { skips_link, ..self }
     }
 
     /// Returns what to add to the queue list of a peer's copy.
