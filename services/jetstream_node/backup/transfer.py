@@ -50,7 +50,7 @@ _RESTORE_PREFIX: Final = "$JS.SNAPSHOT.RESTORE"
 
 def describe_state(capture: Capture) -> StreamState:
     """Return the state that a snapshot reports."""
-    return replace(capture.stream.view.state, subjects=None)
+    return replace(capture.stream.view.state, subjects=None, clock_lag=0)
 
 
 async def _generate_archive(capture: Capture) -> AsyncIterator[bytes]:

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from services.router.jetstream.client import Response, StoreError
+from services.router.jetstream.client import StoreError
 from services.router.mqtt.client import Client
 from services.router.mqtt.streams import SESSIONS
 from services.router.mqtt.sweeper import Sweeper
@@ -26,7 +26,7 @@ class _State(Struct):
     clock_lag: int = 0
 
 
-class _StreamTime(Response, kw_only=True):
+class _StreamTime(Struct):
     ts: str
     state: _State
 
@@ -48,7 +48,7 @@ class ClockCheck:
 
     async def compare(self) -> None:
         """Call this before a session is aged. Raise StoreError if the stream does not answer."""
-        info = await self._client.api(f"STREAM.INFO.{SESSIONS}", None, _StreamTime)
+        info = await self._client.read(_StreamTime, f"STREAM.INFO.{SESSIONS}")
         try:
             time_ns = parse_rfc3339_ns(info.ts)
         except ValueError as error:
