@@ -19,14 +19,15 @@ from services.jetstream_node.sourcing.consumer_request import (
     format_consumer_name,
     format_opening_subject,
 )
-from services.jetstream_node.sourcing.identity import build_identity_header, mark_mirror, parse_identity
+from services.jetstream_node.sourcing.identity import build_identity_header, mark_mirror
+from services.jetstream_node.sourcing.untrusted import build_setup_error, read_error, read_identity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.transport.requester import Requester, generate_token
 from services.shared.engine.queries import SourceView
 from services.shared.net.jetstream import JetStreamApi, Reply
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
+from services.shared.wire.jetstream_values import ErrorInfo, Sequence
 from services.shared.wire.untrusted_json import InvalidJsonError
 
 T = TypeVar("T")
@@ -63,8 +64,8 @@ class _Config(Struct, frozen=True):
 
 
 class _Delivered(Struct, frozen=True):
-    consumer_seq: int = 0
-    stream_seq: int = 0
+    consumer_seq: Sequence = 0
+    stream_seq: Sequence = 0
 
 
 class _Body(Struct, frozen=True):
@@ -193,7 +194,7 @@ class OriginClient:
 
     async def _request(self, subject: str, headers: bytes, body: bytes, timeout_s: float) -> _Response:
         response = await self._api(timeout_s).send(_Body, subject, body, headers=headers)
-        return _Response(response.body, parse_identity(response.headers) or "")
+        return _Response(response.body, read_identity(response.headers, is_mirror=self.is_mirror))
 
     def _api(self, timeout_s: float) -> JetStreamApi:
         consumer = self.source.consumer.name or self.consumer_name
@@ -226,12 +227,11 @@ class _OriginApi(JetStreamApi):
         return read(message)
 
     def _build_rejection(self, error: ErrorInfo, *, endpoint: str) -> ApiError:
-        return ApiError(error.err_code, error.description, code=error.code)
+        return read_error(error, is_mirror=self._origin.is_mirror)
 
     def _build_invalid_response(self, error: InvalidJsonError) -> ApiError:
         return _build_setup_error(is_mirror=self._origin.is_mirror)
 
 
 def _build_setup_error(*, is_mirror: bool) -> ApiError:
-    err_code = ErrorCode.MIRROR_SETUP_FAILED if is_mirror else ErrorCode.SOURCE_SETUP_FAILED
-    return ApiError(err_code, "invalid consumer create response")
+    return build_setup_error("invalid consumer create response", is_mirror=is_mirror)

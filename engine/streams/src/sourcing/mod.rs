@@ -18,6 +18,7 @@ mod record;
 mod subscription;
 mod table;
 mod unchecked;
+mod untrusted;
 
 pub(crate) use record::SourcedMessage;
 

@@ -14,8 +14,9 @@ const CLOCK_SKEW_NS: i64 = 60_000_000_000;
 /// In a checkpoint, a source's marks are an entry of their own under its key XOR this. Releases that do not know marks
 /// keep it like the entry of a removed source.
 const MARKS_KEY_MASK: u64 = u64::from_le_bytes(*b"nfmarks1");
-/// The start of such an entry's identity field. No identity contains a zero byte.
+/// The start of such an entry's identity field. The two marks and the source's identity follow.
 const MARKS_PREFIX: &[u8] = b"\0marks";
+const MARKS_BYTES: usize = MARKS_PREFIX.len() + 4 * size_of::<u64>();
 
 /// A message of the origin.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -159,12 +160,22 @@ pub(super) fn save(all: &BTreeMap<u64, SourceProgress>, out: &mut Vec<u8>) {
     }
 }
 
+/// Returns whether an entry with this identity field holds the marks of the entry with the `other` one. An origin may
+/// have chosen an identity that looks like marks, but the entry with its own marks then ends with it.
+fn holds_marks(field: &[u8], other: &[u8]) -> bool {
+    let is_owner = other.starts_with(MARKS_PREFIX) && other.get(MARKS_BYTES..) == Some(field);
+    field.starts_with(MARKS_PREFIX) && field.len() >= MARKS_BYTES && !is_owner
+}
+
 /// Reads what `save` wrote. Marks are dropped if a release that does not know them has moved the source since.
 pub(super) fn restore(rest: &mut Reader<'_>) -> Option<BTreeMap<u64, SourceProgress>> {
-    let (mut all, mut marked) = (BTreeMap::new(), Vec::new());
+    let (mut all, mut marked, mut entries) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
     for _ in 0..rest.u32()? {
-        let (key, seq, identity) = (rest.u64()?, rest.u64()?, rest.string()?);
-        match identity.strip_prefix(MARKS_PREFIX) {
+        entries.insert(rest.u64()?, (rest.u64()?, rest.string()?));
+    }
+    for (&key, &(seq, identity)) in &entries {
+        let is_marks = entries.get(&(key ^ MARKS_KEY_MASK)).is_some_and(|(_, other)| holds_marks(identity, other));
+        match identity.strip_prefix(MARKS_PREFIX).filter(|_| is_marks) {
             Some(body) => marked.push((key ^ MARKS_KEY_MASK, seq, Reader(body))),
             None => _ = all.insert(key, SourceProgress { seq, identity: identity.to_vec(), marks: None }),
         }

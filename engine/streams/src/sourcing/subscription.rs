@@ -7,6 +7,7 @@ use super::backlog::Backlog;
 use super::delivery::{copy_headers, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
+use super::untrusted::{check_delivery, is_flow_control_subject};
 use super::{Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::api::{AttachSource, Notification, NotificationKind};
@@ -86,6 +87,9 @@ impl SourceSubscription {
             return;
         }
         let Some(metadata) = parse_delivery_metadata(message.reply) else { return self.receive_status(message, ctx) };
+        if let Err(error) = check_delivery(&metadata) {
+            return self.fail(&error, ctx.out);
+        }
         let DeliveryMetadata { seq, consumer_seq, time_ns, pending, subject } = metadata;
         let previous = self.received.seq;
         // A step back is a gap too: the consumer was reset, or its stream was recreated.
@@ -140,7 +144,7 @@ impl SourceSubscription {
                 (self.error, self.pending) = (None, 0); // the origin no longer has the rejected message
             }
         }
-        if !reply.is_empty() && self.flow_control.as_ref().is_none_or(|(open, _)| open != reply) {
+        if is_flow_control_subject(reply) && self.flow_control.as_ref().is_none_or(|(open, _)| open != reply) {
             self.flow_control = Some((reply.to_vec(), self.received));
         }
         if self.consumer.takes_acks && self.backlog.is_blocked() && self.stored_seq > self.acked_seq {
@@ -227,7 +231,7 @@ impl SourceSubscription {
     /// Drops a delivery for which the node or the account has no space.
     pub(super) fn reject(&mut self, delivery: &DeliveryMetadata<'_>, error: &ApiError, out: &mut Effects) {
         if !self.has_gap {
-            self.pending = delivery.pending;
+            self.pending = check_delivery(delivery).map_or(0, |()| delivery.pending);
             self.fail(error, out);
         }
     }

@@ -23,6 +23,7 @@ mod shapes;
 mod sourcing;
 mod survey;
 mod takeover;
+mod untrusted_origin;
 
 use proptest::prelude::*;
 use serde_json::{json, Value};
