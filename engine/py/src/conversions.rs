@@ -871,6 +871,7 @@ impl ToPy for stream_events::NotificationKind {
         Self::BatchAbandoned => "batch_abandoned".to_py(py),
         Self::Gap => "gap".to_py(py),
         Self::SourceLooped => "source_looped".to_py(py),
+        Self::SourceSkipped => "source_skipped".to_py(py),
         Self::OriginLostTail => "origin_lost_tail".to_py(py),
         Self::OriginRestored => "origin_restored".to_py(py),
     } }

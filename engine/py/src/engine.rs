@@ -335,6 +335,11 @@ impl ForwardingEngine {
         });
     }
 
+    /// Changes the largest message that is sent on a leafnode connection.
+    fn set_peer_payload_max(&self, cid: u64, payload_max: u64) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_peer_payload_max(cid, payload_max));
+    }
+
     /// Replaces a connection's rate limits.
     fn set_rate_limits(&self, cid: u64, limits: In<Vec<RateLimit>>) {
         self.submit(move |engine, now_ns| engine.set_rate_limits(cid, limits.0, now_ns));

@@ -87,7 +87,10 @@ class Surveyor:
 
     def count_notification(self, account: Account, stream: Stream, notification: Notification) -> None:
         """Count the messages that a stream has not passed on, or not stored."""
-        if (what := _DROPS.get(notification.kind)) is not None:
+        if notification.kind == "source_skipped":
+            names = {"account": account.name, "stream": stream.name}
+            self.harms.add("not_copied", time.time(), count=1, detail=notification.reason, **names)
+        elif (what := _DROPS.get(notification.kind)) is not None:
             cause: Cause = "batch_abandoned" if notification.kind == "batch_abandoned" else "dropped"
             detail = what + notification.reason
             self.harms.add(cause, time.time(), account=account.name, stream=stream.name, detail=detail)

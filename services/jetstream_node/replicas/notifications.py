@@ -17,6 +17,7 @@ from services.jetstream_node.streams.registry import Account, Consumer, Registry
 from services.shared.engine.stream_events import Notification
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.quote import quote
 
 
 class NotificationHandler:
@@ -59,6 +60,10 @@ class NotificationHandler:
             return
         if notification.kind == "source_looped":
             self._source_links.on_loop(group, notification.source)
+            return
+        if notification.kind == "source_skipped":
+            text = f"JetStream: stream '{account.name} > {stream.name}' has not copied {quote(notification.reason)}"
+            self._log.warn(text, About(account.name, stream.name))
             return
         if notification.kind.startswith("dead_letter"):
             self._log_dead_letters(f"{account.name} > {stream.name}", notification)

@@ -23,6 +23,7 @@ from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.duplicates import Duplicates
 from services.router.leafnodes.outbound_handshake import LeafFailed
+from services.router.leafnodes.payload_limits import PayloadLimits
 from services.router.leafnodes.policy import (
     LeafPolicy,
     build_leaf_permissions,
@@ -37,6 +38,7 @@ from services.router.leafnodes.protocol import (
     encode_connect_info,
     encode_initial_info,
     encode_jetstream_offer,
+    encode_payload_limit,
     parse_leaf_connect,
     redact_leaf_connect,
 )
@@ -98,6 +100,7 @@ class LeafConnectHandler:
         "enrolled",
         "on_connected",
         "on_site_login",
+        "payload_limits",
         "policy",
         "registry",
         "server",
@@ -118,6 +121,7 @@ class LeafConnectHandler:
         self.registry = LeafRegistry(core.counts)
         self.duplicates = Duplicates(core.log)
         self.sites = Sites(core.log)
+        self.payload_limits = PayloadLimits(core.engine, self._encode_payload_limit)
         self.cluster = cluster
         self._engine = core.engine
         self._numbers = core.numbers
@@ -141,6 +145,16 @@ class LeafConnectHandler:
 
     def _offer_jetstream(self, cid: int) -> None:
         self._engine.send_to_peer(cid, encode_jetstream_offer(self.server, cluster=self.cluster(), client_id=cid))
+
+    def _encode_payload_limit(self, cid: int, limit_bytes: int) -> bytes:
+        return encode_payload_limit(self.server, cluster=self.cluster(), client_id=cid, limit_bytes=limit_bytes)
+
+    def find_payload_limit(self, remote: RemoteOptions) -> int:
+        """Return the largest message that this server accepts from a hub."""
+        account = self.directory.accounts.get(remote.account or GLOBAL_ACCOUNT)
+        if account is None:
+            return self.directory.max_payload_bytes
+        return effective_limits(account, self.directory).max_payload_bytes
 
     def extends(self, remote: RemoteOptions, hub: HubInfo) -> bool:
         """Return whether to request extension of the hub's JetStream domain on a solicited connection."""
@@ -198,6 +212,7 @@ class LeafConnectHandler:
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
         )
+        self.payload_limits.announce(cid, limits.max_payload_bytes)
 
     def _recheck(self, cid: int, authorized: Authorized, before: AuthDirectory) -> RecheckResult:
         """Reauthorize a connected leafnode against the new directory."""
@@ -383,6 +398,9 @@ class LeafConnectHandler:
                 f"{peer.log_prefix} - JetStream not extended: the hub is not natsfleet. Use default_js_domain"
             )
         limits = effective_limits(account, self.directory)
+        if info.payload_limit_bytes:
+            self.payload_limits.add(peer.cid, announced_bytes=limits.max_payload_bytes)
+        peer_payload_max = info.payload_limit_bytes or info.max_payload_bytes
         return replace(
             self.initial_handover(peer.cid, websocket=peer.websocket),
             account=self._numbers.number(account.name),
@@ -394,7 +412,10 @@ class LeafConnectHandler:
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
             leaf=LeafnodeInfo(
-                peer.cluster.encode(), peer.isolated, waits_for_streams=self.waits_for_streams(remote, info)
+                peer.cluster.encode(),
+                peer.isolated,
+                waits_for_streams=self.waits_for_streams(remote, info),
+                peer_payload_max=peer_payload_max,
             ),
             # A server that dials in can claim to be a hub, so only the one that this server has dialed is believed.
             remote=RemoteServer(
@@ -411,6 +432,7 @@ class LeafConnectHandler:
         self._authorized.pop(cid, None)
         self.enrolled.pop(cid, None)
         self.shared_domain.remove(cid)
+        self.payload_limits.remove(cid)
         self._logins.on_closed(cid)
         return self._pending.pop(cid, None)
 
@@ -509,6 +531,8 @@ class LeafConnectHandler:
         account, limits, granted = authorized.account, authorized.limits, authorized.permissions
         if (site := self.enrolled.get(peer.cid)) is not None and granted is not None:
             granted = build_announced_permissions(site.name, granted)
+        if connect.payload_limit_bytes:
+            self.payload_limits.add(peer.cid, announced_bytes=limits.max_payload_bytes)
         info = encode_connect_info(
             self.server,
             cluster=self.cluster(),
@@ -518,6 +542,7 @@ class LeafConnectHandler:
             time_ns=WALL_CLOCK.readings_ns()[0] if connect.sends_status else 0,
             permissions=granted,
             takes_status=connect.sends_status,
+            payload_limit_bytes=limits.max_payload_bytes if connect.payload_limit_bytes else 0,
             site_template=None if site is None else _build_template(self.policy, site),
         )
         return replace(
@@ -538,6 +563,7 @@ class LeafConnectHandler:
                 peer.isolated,
                 b"" if site is None else site.name.encode(),
                 waits_for_streams=connect.waits_for_streams and site is None and not peer.spoke,
+                peer_payload_max=connect.payload_limit_bytes,
             ),
             remote=RemoteServer(
                 peer.remote_name, connect.traces, metadata=peer.metadata.with_authorization(authorized).encode()

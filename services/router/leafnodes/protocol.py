@@ -29,6 +29,7 @@ TIME_NS_MAX: Final = 1 << 62
 SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
 LINE_BYTES_MAX: Final = 64 << 10
 """Maximum length of an INFO or CONNECT line between servers."""
+PAYLOAD_LIMIT_MAX: Final = 1 << 62
 
 
 class HubInfo(Struct, frozen=True, kw_only=True):
@@ -58,6 +59,8 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
     takes_status: bool = False
+    payload_limit_bytes: int = 0
+    """The hub's limit for this connection, which its account or user may lower. Only natsfleet announces it."""
     site_template: JsonObject | None = None
     """The declarations that the hub has for this server, which it has enrolled."""
     time_ns: int = 0
@@ -86,6 +89,8 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     sends_status: bool = False
     waits_for_streams: bool = False
     """The leafnode keeps its MQTT sessions at the hub, and asks which subjects the hub's streams store."""
+    payload_limit_bytes: int = 0
+    """The largest message that the leafnode accepts. Only natsfleet announces it."""
 
 
 class ConnectCredentials(Struct, frozen=True, kw_only=True):
@@ -119,7 +124,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         client_id=reader.integer("client_id"),
         nonce=reader.string("nonce"),
         headers=reader.boolean("headers"),
-        max_payload_bytes=reader.integer("max_payload"),
+        max_payload_bytes=_read_limit(reader, "max_payload"),
         tls_required=reader.boolean("tls_required"),
         info_on_connect=reader.boolean("info_on_connect"),
         connect_info=reader.boolean("connect_info"),
@@ -135,6 +140,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
         takes_status=reader.boolean("takes_status"),
+        payload_limit_bytes=_read_limit(reader, "payload_limit"),
         site_template=template if isinstance(template := values.get("site_template"), dict) else None,
     )
 
@@ -160,7 +166,18 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         extends_jetstream=reader.boolean("extends_jetstream"),
         sends_status=reader.boolean("sends_status"),
         waits_for_streams=reader.boolean("waits_for_streams"),
+        payload_limit_bytes=_read_limit(reader, "payload_limit"),
     )
+
+
+def parse_payload_limit(text: bytes) -> int:
+    """Return the limit in the INFO argument, or 0 if it has none. Raise MalformedLineError if it is invalid."""
+    return _read_limit(FieldReader(json_object(text)), "payload_limit")
+
+
+def _read_limit(reader: FieldReader, name: str) -> int:
+    """A negative limit means none, and counts as absent."""
+    return min(max(reader.integer(name), 0), PAYLOAD_LIMIT_MAX)
 
 
 class LocalServerInfo(Struct, frozen=True, kw_only=True):
@@ -211,12 +228,15 @@ def encode_connect_info(
     time_ns: int = 0,
     permissions: Permissions | None,
     takes_status: bool = False,
+    payload_limit_bytes: int = 0,
     site_template: JsonObject | None = None,
 ) -> bytes:
     """Encode the reply to CONNECT: the bound account and the publish (`export`) and subscribe (`import`) permissions."""
     values: dict[str, Any] = {"connect_info": True, "remote_account": account, "acc_is_sys": is_system}
     if takes_status:
         values["takes_status"] = True
+    if payload_limit_bytes:
+        values["payload_limit"] = payload_limit_bytes
     if site_template is not None:
         values["site_template"] = site_template
     if time_ns:
@@ -230,6 +250,11 @@ def encode_connect_info(
 def encode_info_update(server: LocalServerInfo, *, cluster: str, client_id: int) -> bytes:
     """Encode an INFO that announces changed URLs."""
     return _encode_info(server, cluster=cluster, client_id=client_id, values={})
+
+
+def encode_payload_limit(server: LocalServerInfo, *, cluster: str, client_id: int, limit_bytes: int) -> bytes:
+    """Encode the INFO with which either end announces a changed limit."""
+    return _encode_info(server, cluster=cluster, client_id=client_id, values={"payload_limit": limit_bytes})
 
 
 def encode_lame_duck_info(server: LocalServerInfo, *, cluster: str, client_id: int) -> bytes:
@@ -290,6 +315,7 @@ def encode_connect(
     extends_jetstream: bool = False,
     sends_status: bool = False,
     waits_for_streams: bool = False,
+    payload_limit_bytes: int = 0,
 ) -> bytes:
     """Encode the CONNECT sent to a hub."""
     return render(
@@ -313,6 +339,7 @@ def encode_connect(
             "extends_jetstream": extends_jetstream or None,
             "sends_status": sends_status or None,
             "waits_for_streams": waits_for_streams or None,
+            "payload_limit": payload_limit_bytes or None,
             "isolate": isolate,
             "compress_mode": compress_mode,
             "remote_account": remote_account,

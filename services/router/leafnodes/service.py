@@ -234,6 +234,7 @@ class LeafnodeService:
             extends_jetstream=self.connect_handler.extends(remote, hub),
             sends_status=hub.is_natsfleet and not remote.hub,
             waits_for_streams=self.connect_handler.waits_for_streams(remote, hub),
+            payload_limit_bytes=self.connect_handler.find_payload_limit(remote) if hub.is_natsfleet else 0,
         )
 
     def adopt(
@@ -334,6 +335,7 @@ class LeafnodeService:
             return True
         connector = self._solicited.get(cid)
         try:
+            self.connect_handler.payload_limits.on_info(cid, text)
             if connector is not None:
                 info = parse_hub_info(text)
                 connector.update_urls(info)

@@ -115,6 +115,8 @@ class LeafnodeInfo(Struct, frozen=True):
     """Name of the enrolled site, one subject token, or empty. Set only on the hub's side of the connection."""
     waits_for_streams: bool = False
     """The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams."""
+    peer_payload_max: int = 0
+    """The largest message that the remote server accepts, or 0 if it has not said so."""
 
 
 class OriginSupport(Struct, frozen=True):

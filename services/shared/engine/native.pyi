@@ -233,6 +233,8 @@ class ForwardingEngine:
         """Replaces a connection's permissions and returns the removed subscriptions for logging."""
     def set_limits(self, cid: int, payload_max: int, subs_max: int) -> None:
         """Changes a connection's limits."""
+    def set_peer_payload_max(self, cid: int, payload_max: int) -> None:
+        """Changes the largest message that is sent on a leafnode connection."""
     def set_rate_limits(self, cid: int, limits: Sequence[RateLimit]) -> None:
         """Replaces a connection's rate limits."""
     def share_rate_limits(self, reports: RateReports) -> None:

@@ -29,6 +29,7 @@ Cause: TypeAlias = Literal[
     "no_leader",
     "no_placement",
     "no_responders",
+    "not_copied",
     "overload",
     "overtaken",
     "peer_rejected",

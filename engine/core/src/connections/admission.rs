@@ -57,6 +57,8 @@ pub struct LeafnodeInfo {
     pub site: Box<[u8]>,
     /// The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams.
     pub waits_for_streams: bool,
+    /// The largest message that the remote server accepts, or 0 if it has not said so.
+    pub peer_payload_max: u64,
 }
 
 /// A route peer's support for leafnode origin clusters in protocol lines.

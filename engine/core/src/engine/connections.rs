@@ -176,6 +176,13 @@ impl Engine {
         }
     }
 
+    /// Sets the largest message that the remote server of a leafnode connection accepts.
+    pub fn set_peer_payload_max(&mut self, cid: u64, payload_max: u64) {
+        if let Some(conn) = self.conns.by_cid_mut(cid) {
+            conn.admission.leaf.peer_payload_max = payload_max;
+        }
+    }
+
     /// Queues protocol bytes. They count towards the pending limit, so a peer that never reads them becomes a slow
     /// consumer.
     pub fn send(&mut self, slot: u32, bytes: &[u8]) {

@@ -11,6 +11,7 @@ mod gateway_reply;
 pub mod hold;
 pub mod line_text;
 mod message;
+pub mod oversized;
 pub mod publisher_header;
 pub(crate) mod quote;
 pub mod requester_header;

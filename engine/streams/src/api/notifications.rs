@@ -40,6 +40,8 @@ pub enum NotificationKind {
     Gap,
     /// The `source` skips messages at the hop limit.
     SourceLooped,
+    /// The `source` has not got the message `stream_seq`, which is too large for a link: `reason`.
+    SourceSkipped,
     /// The origin of the `source` has lost its messages after `stream_seq`.
     OriginLostTail,
     /// The origin of the `source` was restored from a backup that ends at `stream_seq`.

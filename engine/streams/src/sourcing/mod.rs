@@ -13,6 +13,7 @@ mod backlog;
 mod counters;
 mod delivery;
 mod origin;
+mod oversized;
 mod progress;
 mod record;
 mod subscription;

@@ -1,6 +1,7 @@
 //! The leader's end of a consumer on an origin: gap detection, heartbeats and flow control.
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::protocol::oversized::Oversized;
 
 use super::admission::Rejection;
 use super::backlog::Backlog;
@@ -8,7 +9,7 @@ use super::delivery::{copy_headers, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
 use super::untrusted::{check_delivery, is_flow_control_subject};
-use super::{Outcome, SourcedMessage};
+use super::{oversized, Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::api::{AttachSource, Notification, NotificationKind};
 use crate::encoding::headers::{find_header, push_number, push_with};
@@ -86,7 +87,9 @@ impl SourceSubscription {
         if self.has_gap {
             return;
         }
-        let Some(metadata) = parse_delivery_metadata(message.reply) else { return self.receive_status(message, ctx) };
+        let notice = Oversized::parse(message.reply, message.headers);
+        let reply = notice.map_or(message.reply, |notice| notice.reply);
+        let Some(metadata) = parse_delivery_metadata(reply) else { return self.receive_status(message, ctx) };
         if let Err(error) = check_delivery(&metadata) {
             return self.fail(&error, ctx.out);
         }
@@ -109,10 +112,18 @@ impl SourceSubscription {
                 return self.report_history(NotificationKind::OriginRestored, last_seq, ctx.out)
             }
         }
+        let substitute = notice.and_then(|notice| oversized::build_substitute(&notice, ctx.config));
+        if let Some(notice) = notice {
+            ctx.out.events.push(oversized::describe(&notice, &metadata, &self.consumer));
+            if substitute.is_none() {
+                self.received.seq = previous; // the next record must name one that is stored
+                return;
+            }
+        }
         let AttachSource { key, label, identity, .. } = &self.consumer;
         copy_headers(
             &mut self.headers,
-            message.headers,
+            substitute.as_ref().map_or(message.headers, String::as_bytes),
             origin.source_header(label, seq, subject, identity).as_deref(),
             origin.is_external_source,
         );

@@ -6,6 +6,7 @@ use crate::connections::{
 };
 use crate::monitoring::{Direction, Event};
 use crate::protocol::errors::CloseReason;
+use crate::protocol::oversized::Oversized;
 use crate::protocol::publisher_header::without_stamp;
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::{overflow_bytes, LINK_BACKLOG_BYTES};
@@ -45,8 +46,10 @@ impl Dispatcher<'_> {
         if !IS_FOR_SITE && conn.is_enrolled_site() {
             return self.forward_to_site(message, prefix, peer, queues);
         }
-        // A leafnode would close the connection on a message that its stamp has taken above `max_payload`.
-        if message.body.len() as u64 > conn.admission.payload_max && conn.kind.is_leaf() {
+        // A leafnode would close the connection on a message above its `max_payload`, which a stamp alone can cause.
+        let peer_max = conn.admission.leaf.peer_payload_max;
+        let likely_max = if peer_max > 0 { peer_max } else { conn.admission.payload_max };
+        if message.body.len() as u64 > likely_max && conn.kind.is_leaf() {
             if let Some(headers) = without_stamp(message.parts().0) {
                 return self.forward_unstamped::<IS_FOR_SITE>(
                     message,
@@ -55,6 +58,9 @@ impl Dispatcher<'_> {
                     peer,
                     &queues.collect::<Vec<_>>(),
                 );
+            }
+            if peer_max > 0 {
+                return self.drop_oversized::<IS_FOR_SITE>(message, prefix, peer, &queues.collect::<Vec<_>>());
             }
         }
         let is_link = conn.kind.is_role_link();
@@ -178,6 +184,31 @@ impl Dispatcher<'_> {
                 self.output.stall_if(!self.settings.no_stall);
             }
         }
+        true
+    }
+
+    /// Drops a message that is too large for a leafnode. For a delivery, forwards a notice in its place.
+    #[cold]
+    fn drop_oversized<const IS_FOR_SITE: bool>(
+        &mut self,
+        message: &Message<'_>,
+        prefix: &[u8],
+        peer: &PeerTarget,
+        queues: &[&[u8]],
+    ) -> bool {
+        let Some(admission) = self.conns.get(peer.conn).map(|conn| &conn.admission) else { return false };
+        let (bytes, bytes_max) = (message.body.len() as u64, admission.leaf.peer_payload_max);
+        let reason = format!("a message of {bytes} bytes for a leafnode whose max_payload is {bytes_max}");
+        self.output.record_drop(self.events, message, admission.cid, &reason);
+        if !is_delivery(message.reply) {
+            return false;
+        }
+        if admission.options.headers {
+            let (block, mut tail) = (Oversized { reply: message.reply, bytes, bytes_max }.encode(), Vec::new());
+            let notice = Message { reply: b"", ..*message }.with_body(Some(block.len()), &block, &mut tail);
+            self.forward_frame::<IS_FOR_SITE>(&notice, prefix, peer, queues.iter().copied());
+        }
+        // A consumer would repeat a delivery without a receiver at once, and for ever.
         true
     }
 

@@ -14,6 +14,7 @@ mod holds;
 mod key_order;
 mod long_reads;
 mod many_pending;
+mod oversized;
 mod page_files;
 mod publish_formats;
 mod refused_entries;
