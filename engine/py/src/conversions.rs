@@ -12,7 +12,7 @@ impl FromPy for handover::Admission {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, claims, mqtt, rate_limits, publisher })) }
 }
 impl FromPy for handover::LeafnodeInfo {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated, site, waits_for_streams })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated, site, waits_for_streams, peer_payload_max })) }
 }
 impl FromPy for handover::NoAuthRule {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { info, metadata, headers })) }
@@ -408,6 +408,11 @@ impl ToPy for queries::ConsumerView {
         Self { name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters, num_given_up, trend, blocking_keys } => instance!(py, queries.ConsumerView {name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters, num_given_up, trend, blocking_keys}),
     } }
 }
+impl ToPy for queries::CopyView {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { confirmed_seq, keeps_unsent } => instance!(py, queries.CopyView(confirmed_seq, keeps_unsent)),
+    } }
+}
 impl ToPy for queries::DeadLetterBacklog {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { stream, pending, error } => instance!(py, queries.DeadLetterBacklog(stream, pending, error)),
@@ -502,7 +507,7 @@ impl ToPy for queries::StreamSurvey {
 }
 impl ToPy for queries::StreamView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { state, total, offset, limit, dead_letters } => instance!(py, queries.StreamView(state, total, offset, limit, dead_letters)),
+        Self { state, total, offset, limit, dead_letters, copy } => instance!(py, queries.StreamView(state, total, offset, limit, dead_letters, copy)),
     } }
 }
 impl ToPy for queries::StuckLetters {

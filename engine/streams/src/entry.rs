@@ -37,6 +37,8 @@ pub enum RecordKind {
     DeadLetter = 9,
     /// The leader's clock is in doubt or was stepped. It holds for the whole entry. From format 12 on.
     Clock = 10,
+    /// The stream's copy has stored the messages up to a sequence. From format 13 on.
+    Confirmed = 12,
 }
 
 impl RecordKind {
@@ -52,6 +54,7 @@ impl RecordKind {
             Self::ConsumerProgress,
             Self::DeadLetter,
             Self::Clock,
+            Self::Confirmed,
         ]
         .into_iter()
         .find(|&kind| kind as u8 == number)

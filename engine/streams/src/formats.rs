@@ -136,6 +136,9 @@ impl Rule {
     pub const PROGRESS_OUTLASTS_DELIVER_PREFIX: Self = Self { since: 12 };
     /// A publisher's stamp does not count against `max_msg_size`.
     pub const UNCOUNTED_STAMPS: Self = Self { since: 12 };
+
+    /// The log records what a stream's copy has confirmed, and the stream's limits remove no later message.
+    pub const CONFIRMED_COPIES: Self = Self { since: 13 };
 }
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment.

@@ -1,4 +1,7 @@
-"""Finds the messages that the mirrors and sources of another domain have not fetched from this node's streams."""
+"""Finds the messages that the mirrors and sources of another domain lack from this node's streams.
+
+A stream whose metadata names its copy knows what that has stored. Any other knows only what it has delivered.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,13 @@ from services.jetstream_node.streams.registry import Consumer, Registry, Stream
 from services.shared.engine import queries
 from services.shared.process.batches import PAGE_SIZE, for_each_batch
 from services.shared.system.reports import StreamName, UnsentMessages
+from services.shared.wire.jetstream_values import COPY_KEY
 from services.shared.wire.times import SECOND_NS, parse_rfc3339_ns
 
 IN_FLIGHT_S: Final = 1.0
 """Younger messages are on their way, and are no backlog."""
+UNCONFIRMED_S: Final = 3.0
+"""The same for a copy, which is asked for a confirmation two seconds after a delivery."""
 FILTERS_MAX: Final = 16
 """Each filter takes a query. A consumer with more is treated as if it had none."""
 
@@ -59,20 +65,24 @@ class UnsentFinder:
         self._positions: dict[int, _Position] = {}
 
     async def find(self) -> list[UnsentMessages]:
-        """Return an entry for each stream that this node leads, and that has or had such a reader."""
+        """Return an entry for each stream that this node leads, and that has a copy, or has or had such a reader."""
         candidates: list[int] = []
+        copied: dict[int, dict[str, ConsumerConfig]] = {}
 
         def add_candidates(groups: Sequence[int]) -> None:
             for group in groups:
                 registered = self._registry.by_group.get(group)
                 if registered is None or not self._leaders.is_leader(group):
                     self._positions.pop(group, None)
+                elif registered[1].config.metadata.get(COPY_KEY):
+                    candidates.append(group)
+                    copied[group] = {}
                 elif registered[1].consumers or group in self._positions:
                     candidates.append(group)
 
         await for_each_batch(list({*self._registry.by_group, *self._positions}), add_candidates)
         found: list[UnsentMessages] = []
-        for group, readers in (await self._list_readers(candidates)).items():
+        for group, readers in (copied | await self._list_readers(candidates)).items():
             if (registered := self._registry.by_group.get(group)) is not None:
                 account, stream = registered
                 with suppress(ApiError):  # deleted concurrently
@@ -94,23 +104,40 @@ class UnsentFinder:
         return readers
 
     async def _measure(self, name: StreamName, stream: Stream, readers: dict[str, ConsumerConfig]) -> UnsentMessages:
-        """Measure the backlog of the reader that is furthest behind."""
+        """Measure the backlog of the copy, or else that of the reader that is furthest behind."""
         group, names = stream.group, list(readers)
-        state = (await self._store.query(group, queries.InfoRequest(at_once=True))).state
+        info = await self._store.query(group, queries.InfoRequest(at_once=True))
+        state, copy = info.state, info.copy
+        max_age_s = 0 if copy and copy.keeps_unsent else stream.config.max_age / SECOND_NS
+        nothing = UnsentMessages(name, max_age_s=max_age_s)
+        if copy and copy.confirmed_seq is not None:
+            self._positions.pop(group, None)
+            confirmed = _Position(copy.confirmed_seq, (">",), None)
+            return await self._count(nothing, group, state, confirmed, in_flight_s=UNCONFIRMED_S)
         positions: list[_Position] = []
         for start in range(0, len(names), PAGE_SIZE):
             views = await self._store.query(group, queries.Consumers(names[start : start + PAGE_SIZE], at_once=True))
             positions += [_find_position(readers[view.name], view, last_seq=state.last_seq) for view in views]
         position = min(positions, key=lambda each: each.seq, default=self._positions.get(group))
-        nothing = UnsentMessages(name, max_age_s=stream.config.max_age / SECOND_NS)
         if position is None:
             return nothing
         self._positions[group] = position._replace(pending=None)
+        return await self._count(nothing, group, state, position, in_flight_s=IN_FLIGHT_S)
+
+    async def _count(
+        self,
+        nothing: UnsentMessages,
+        group: int,
+        state: queries.StreamState,
+        position: _Position,
+        *,
+        in_flight_s: float,
+    ) -> UnsentMessages:
         count = min(state.messages, state.last_seq - position.seq) if position.pending is None else position.pending
         oldest_s = await self._find_oldest_s(group, position) if count > 0 else None
-        if oldest_s is None or 0 <= time.time() - oldest_s < IN_FLIGHT_S:
+        if oldest_s is None or 0 <= time.time() - oldest_s < in_flight_s:
             return nothing
-        return UnsentMessages(name, messages=count, oldest_s=oldest_s, max_age_s=nothing.max_age_s)
+        return UnsentMessages(nothing.stream, messages=count, oldest_s=oldest_s, max_age_s=nothing.max_age_s)
 
     async def _find_oldest_s(self, group: int, position: _Position) -> float | None:
         times: list[float] = []

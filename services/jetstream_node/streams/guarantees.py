@@ -8,7 +8,7 @@ from __future__ import annotations
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import invalid_stream
 from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.wire.jetstream_values import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY
+from services.shared.wire.jetstream_values import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY, UNSENT_KEY
 
 
 def forbids_stale_reads(config: StreamConfig) -> bool:
@@ -25,6 +25,8 @@ def check_guarantees(config: StreamConfig) -> None:
         raise invalid_stream(f'metadata "{READS_KEY}" must be "local" or "linearizable"')
     if metadata.get(READS_KEY) == "local" and forbids_stale_reads(config):
         raise invalid_stream(f'metadata "{READS_KEY}" cannot be "local" while "{STALE_READS_KEY}" is "deny"')
+    if metadata.get(UNSENT_KEY, "keep") not in ("keep", "drop"):
+        raise invalid_stream(f'metadata "{UNSENT_KEY}" must be "keep" or "drop"')
     if parse_interval_ns(metadata.get(SYNC_INTERVAL_KEY, "0")) < 0:
         raise invalid_stream(f'metadata "{SYNC_INTERVAL_KEY}" must be a duration such as "100ms", or "0" for none')
 

@@ -41,7 +41,7 @@ _STATUS_GAUGES: Final = (
     ),
     _Gauge(
         "unsent_messages",
-        "Messages that the hub has not fetched from a site, as last reported.",
+        "Messages of a site that the hub has not stored, as last reported.",
         lambda status, _: status.unsent,
     ),
     _Gauge(

@@ -25,8 +25,8 @@ STATUS_BYTES_MAX: Final = 8192
 REPEAT_S: Final = 900
 """An unchanged status is sent again after this time."""
 DISK_STEP_SHARE: Final = 0.01
-MESSAGES_STEP: Final = 100
-MESSAGES_STEP_SHARE: Final = 0.25
+MESSAGES_STEP_SHARE: Final = 0.05
+"""A backlog that has shrunk by less is not reported again. One that has grown always is."""
 AGE_STEP_S: Final = 60
 AGE_STEP_SHARE: Final = 0.05
 
@@ -72,7 +72,7 @@ def is_due(sent: SiteStatus, current: SiteStatus, *, elapsed_s: float) -> bool:
         or sent.is_disk_low != current.is_disk_low
         or abs(sent.disk_free_bytes - current.disk_free_bytes) > DISK_STEP_SHARE * current.disk_total_bytes
         or sent.disk_total_bytes != current.disk_total_bytes
-        or abs(sent.unsent - current.unsent) > max(MESSAGES_STEP, MESSAGES_STEP_SHARE * sent.unsent)
+        or not current.unsent <= sent.unsent <= (1 + MESSAGES_STEP_SHARE) * current.unsent
         or earlier.keys() != {each.stream for each in current.backlogs}
         or any(_has_changed(earlier[each.stream], each, elapsed_s) for each in current.backlogs)
     )

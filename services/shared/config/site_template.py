@@ -8,9 +8,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.shared.config.declared_json import build_fleet_block
-from services.shared.config.options.declarations import DeclaredField, EdgeOptions, SiteGrant, StreamDeclaration
+from services.shared.config.options.declarations import (
+    DeclaredField,
+    EdgeOptions,
+    SiteGrant,
+    SiteStream,
+    StreamDeclaration,
+)
 from services.shared.wire.edge import MIRROR_API, format_downward_prefix, format_upward_prefix
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
 from services.shared.wire.untrusted_json import parse_json
 
 SITE_PLACEHOLDER: Final = "{{site()}}"
@@ -42,8 +49,25 @@ def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
         if each.origin:
             mirror = next(parse_json(field.json) for field in declaration.fields if field.name == "mirror")
             declaration = _set_field(declaration, "mirror", mirror | {"external": external})
+        elif not declaration.is_bucket:
+            declaration = _name_copy(each, site)
         streams.append(_fill_in(declaration, site))
     return streams
+
+
+def _format_copy_name(stream: SiteStream, site: str) -> str:
+    return f"{stream.site.name}_{site}"
+
+
+def _name_copy(stream: SiteStream, site: str) -> StreamDeclaration:
+    """A declaration only adds to a stream's metadata, so an empty name withdraws an earlier one."""
+    metadata = parse_json(next((field.json for field in stream.site.fields if field.name == "metadata"), b"{}"))
+    if not isinstance(metadata, dict):
+        return stream.site  # The check of the declaration refuses it.
+    if stream.hub is None:
+        return _set_field(stream.site, "metadata", {COPY_KEY: ""} | metadata)
+    keys = {COPY_KEY: _format_copy_name(stream, site), UNSENT_KEY: stream.unsent}
+    return _set_field(stream.site, "metadata", metadata | keys)
 
 
 def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
@@ -52,7 +76,7 @@ def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
     streams = dict[str, StreamDeclaration]()
     for each in edge.template:
         if each.hub is not None:
-            hub = replace(each.hub, name=each.origin or f"{each.site.name}_{site}")
+            hub = replace(each.hub, name=each.origin or _format_copy_name(each, site))
             if not each.origin:
                 hub = _set_field(hub, "sources", [{"name": each.site.name, "external": external}])
             streams[hub.name] = _fill_in(hub, site)

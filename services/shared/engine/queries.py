@@ -67,6 +67,15 @@ class DeadLetterBacklog(Struct, frozen=True, omit_defaults=True):
     """Why they are stuck, if they are."""
 
 
+class CopyView(Struct, frozen=True):
+    """What a stream knows of the copy that its metadata names."""
+
+    confirmed_seq: int | None
+    """The copy has stored the messages up to this sequence. Before format 13, that is unknown after each start."""
+    keeps_unsent: bool
+    """The stream's limits remove no later message."""
+
+
 class StreamView(Struct, frozen=True, omit_defaults=True):
     """A stream's state, and the paging of its subject counts."""
 
@@ -75,6 +84,7 @@ class StreamView(Struct, frozen=True, omit_defaults=True):
     offset: int
     limit: int
     dead_letters: list[DeadLetterBacklog] = field(default_factory=list)
+    copy: CopyView | None = None
 
 
 class LetterBackup(Struct, frozen=True):

@@ -434,7 +434,7 @@ class SilentSource(msgspec.Struct, frozen=True):
 
 
 class UnsentMessages(msgspec.Struct, frozen=True):
-    """What another domain has not fetched from a stream that it reads. `oldest_s` is Unix time."""
+    """What another domain lacks from a stream that it reads. `oldest_s` is Unix time. `max_age_s` is 0 if that stays."""
 
     stream: StreamName
     messages: int = 0

@@ -18,6 +18,9 @@ TARGET_KEY: Final = "natsfleet.dead_letter.stream"
 CAUSES_KEY: Final = "natsfleet.dead_letter.on"
 ORDER_KEY: Final = "natsfleet.order.key"
 DELAY_KEY: Final = "natsfleet.max_delay"
+COPY_KEY: Final = "natsfleet-edge.copy"
+UNSENT_KEY: Final = "natsfleet-edge.unsent"
+"""A hub's template has these two. Sites of release 1.2.0 would refuse it if they started like the other keys."""
 
 CAUSES: Final = ("max_deliver", "terminated")
 """The values of `CAUSES_KEY`."""

@@ -54,6 +54,10 @@ pub struct StreamMetadata {
     /// The stream's own choice of whether a replica answers gets without asking the others.
     pub(crate) reads_locally: Option<bool>,
     pub(crate) sync_interval_ns: Option<i64>,
+    /// The name of the stream in another domain that sources this one, and confirms what it has stored.
+    pub(crate) copy: Option<Box<str>>,
+    /// The limits also remove what that copy has not stored.
+    pub(crate) drops_unsent: bool,
 }
 
 impl From<Value> for StreamMetadata {
@@ -63,6 +67,8 @@ impl From<Value> for StreamMetadata {
             allows_stale_reads: value.get("natsfleet.stale_reads").map(|reads| reads == "allow"),
             reads_locally: value.get("natsfleet.reads").map(|reads| reads == "local"),
             sync_interval_ns: value["natsfleet.sync_interval"].as_str().and_then(parse_duration),
+            copy: value["natsfleet-edge.copy"].as_str().filter(|name| !name.is_empty()).map(Box::from),
+            drops_unsent: value["natsfleet-edge.unsent"] == "drop",
             text: value.into(),
         }
     }

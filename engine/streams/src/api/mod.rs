@@ -39,7 +39,7 @@ pub use notes::Note;
 pub(crate) use notes::NoteKind;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
-    BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView,
+    BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView, CopyView,
     DeadLetterBacklog, InfoRequest, LetterBackup, LostMessages, PriorityGroupState, Query, QueryReply, SequenceInfo,
     SourceView, StoredMessage, StreamState, StreamView,
 };

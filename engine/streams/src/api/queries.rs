@@ -132,6 +132,17 @@ pub struct StreamView {
     pub limit: usize,
     #[serde(skip_serializing_if = "is_default")]
     pub dead_letters: Vec<DeadLetterBacklog>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub copy: Option<CopyView>,
+}
+
+/// What a stream knows of the copy that its metadata names.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub struct CopyView {
+    /// The copy has stored the messages up to this sequence. Before format 13, that is unknown after each start.
+    pub confirmed_seq: Option<u64>,
+    /// The stream's limits remove no later message.
+    pub keeps_unsent: bool,
 }
 
 /// The `state` of stream info.

@@ -38,7 +38,9 @@ const BYTES_PER_WORK: usize = 512;
 impl Consumer {
     /// Delivers messages up to the consumer's allowance. Returns true if more may be ready.
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
+        self.seek_confirmation(ctx);
         let has_more = self.deliver_pass(ctx);
+        self.seek_confirmation(ctx);
         if !self.is_ordered() {
             return has_more;
         }
@@ -334,9 +336,9 @@ impl Consumer {
         if !self.leader.push.outstanding_reply().is_empty() {
             return;
         }
-        let id = random_id(ctx.rng, 4);
+        let (mark, id) = (self.begin_confirmation(ctx), random_id(ctx.rng, 4));
         let prefix = self.ack_prefix.strip_prefix(b"$JS.ACK.").unwrap_or(&[]);
-        let reply = [b"$JS.FC.", prefix, id.as_bytes()].concat();
+        let reply = [b"$JS.FC.", prefix, mark.as_bytes(), id.as_bytes()].concat();
         status::send_flow_control(ctx.out, ctx.setup.account, self.config.deliver_subject.as_bytes(), &reply);
         self.leader.push.record_request(&reply);
     }

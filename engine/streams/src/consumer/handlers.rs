@@ -344,6 +344,9 @@ impl Consumer {
         message: &InboundMessage<'_>,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
+        if !self.take_confirmation(message, ctx) {
+            return;
+        }
         if !self.leader.push.handle_response(message.subject) || self.config.ack_policy != AckPolicy::FlowControl {
             return;
         }

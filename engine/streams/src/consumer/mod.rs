@@ -4,6 +4,8 @@
 //! changes. A consumer accesses its stream only through a [`ConsumerContext`].
 
 mod ack;
+mod confirmation;
+mod confirmed;
 mod dead_letter;
 mod deliver;
 mod dispatch;
@@ -47,6 +49,8 @@ use std::collections::VecDeque;
 use natsfleet_core::collections::hash::Rng;
 
 pub use crate::api::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
+pub(crate) use confirmation::asks_for_confirmation;
+pub(crate) use confirmed::{logs_confirmations, Confirmed};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
 pub(crate) use handlers::AckRecord;
 pub(crate) use initial_seqs::InitialSeqs;
@@ -88,6 +92,9 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) now_ns: i64,
     pub(crate) clock: WallClock,
     pub(crate) format: Format,
+    /// The name of the stream's copy, and what it has stored.
+    pub(crate) copy: Option<&'a str>,
+    pub(crate) confirmed: &'a mut Confirmed,
 }
 
 /// Maximum length of a `DeliveryRun`.

@@ -1,9 +1,10 @@
 //! Push consumer state: interest, flow control and rate limiting.
 
+use super::confirmation::Confirmation;
 use crate::api::ConsumerConfig;
 
 /// The flow control window starts at a sixteenth of this and doubles with each response.
-const WINDOW_MAX: u64 = 32 << 20;
+pub(super) const WINDOW_MAX: u64 = 32 << 20;
 
 /// Delivery state of a push consumer.
 #[derive(Debug, Default)]
@@ -20,6 +21,8 @@ pub(super) struct PushState {
     pub(super) heartbeat_due_ns: i64,
     /// When to ask for the acks of a burst, if flow control responses are acks.
     pub(super) acks_due_ns: Option<i64>,
+    /// Only for the consumer of the stream's copy. It decides the window.
+    pub(super) confirmation: Option<Box<Confirmation>>,
     /// Token bucket capacity in bytes. `tokens` is its level at `tokens_ns`.
     burst: f64,
     tokens: f64,
@@ -44,6 +47,16 @@ impl PushState {
     /// Resets flow control; earlier deliveries need no response.
     pub(super) fn reset_window(&mut self) {
         (self.window, self.unacked_bytes, self.outstanding) = (WINDOW_MAX / 16, 0, None);
+        self.confirmation = None;
+    }
+
+    pub(super) fn set_window(&mut self, bytes: u64) {
+        self.window = bytes;
+    }
+
+    #[inline]
+    pub(super) fn has_used_half_window(&self) -> bool {
+        self.unacked_bytes > self.window / 2
     }
 
     /// Changes the rate: bits per second, 0 for no limit.
@@ -70,7 +83,7 @@ impl PushState {
         }
         self.unacked_bytes += bytes;
         match &mut self.outstanding {
-            None => self.unacked_bytes > self.window / 2,
+            None => self.has_used_half_window(),
             Some((_, covered)) => {
                 if self.unacked_bytes - *covered >= self.window {
                     *covered += bytes;
@@ -92,7 +105,7 @@ impl PushState {
         }
         if let Some((_, covered)) = self.outstanding.take() {
             self.unacked_bytes = self.unacked_bytes.saturating_sub(covered);
-            self.window = (self.window * 2).min(WINDOW_MAX);
+            self.window = self.confirmation.as_ref().map_or((self.window * 2).min(WINDOW_MAX), |own| own.window());
         }
         true
     }

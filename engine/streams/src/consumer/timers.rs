@@ -34,6 +34,7 @@ impl Consumer {
             stuck,
             heartbeat,
             self.leader.push.acks_due_ns.unwrap_or(NEVER),
+            self.leader.push.confirmation.as_ref().map_or(NEVER, |confirmation| confirmation.due_ns()),
             self.leader.ack_due_ns,
             self.leader.waiting.due_ns(),
             self.leader.waiting.absent_due_ns(),
@@ -72,7 +73,7 @@ impl Consumer {
 
     /// Returns the sequences that a heartbeat reports. They include messages that the filter has passed over, unless
     /// the receiver echoes them as an ack.
-    fn heartbeat_position(&self) -> SequencePair {
+    pub(super) fn heartbeat_position(&self) -> SequencePair {
         let delivered = self.position.delivered;
         match self.config.ack_policy {
             AckPolicy::FlowControl => delivered,

@@ -15,7 +15,7 @@ use crate::api::{require, ApiError, Discard, StreamContext};
 use crate::encoding::headers::{parse_ttl_as, push_line, push_with, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
 use crate::formats::Rule;
-use crate::retention::Contents;
+use crate::retention::{keeps_unsent, Contents};
 use crate::schedule::ScheduleHeaders;
 use crate::store::BlockStorage;
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -124,6 +124,7 @@ impl Candidate<'_> {
         let (message, config) = (self.message, ctx.config);
         if message.headers.is_empty()
             && !(config.sealed || config.allow_msg_counter || config.discard == Discard::New)
+            && !keeps_unsent(config, ctx.format)
             && contents.size_of(message) <= RECORD_BYTES_MAX
         {
             return check_message_size(message, ctx).map(|()| Admission::Accepted(StoreDirectives::default()));
@@ -221,6 +222,10 @@ impl Candidate<'_> {
         }
         if headers.schedules && self.staged.is_none() && config.num_replicas <= 1 && ctx.format.has(Rule::SCHEDULES) {
             check_message_size(&directives.rewrite(message), ctx)?; // with the added rollup header
+        }
+        if keeps_unsent(config, ctx.format) {
+            let size = contents.size_of(&directives.rewrite(message));
+            contents.check_unsent(staged.with(message.subject, size, directives.rollup.is_some()), ctx)?;
         }
         Ok(Admission::Accepted(directives))
     }

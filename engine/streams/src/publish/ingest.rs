@@ -16,7 +16,7 @@ use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishH
 use crate::encoding::times::SECOND_NS;
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Rule;
-use crate::retention::Contents;
+use crate::retention::{Addition, Contents};
 use crate::schedule::{ScheduleHeaders, PURGE};
 use crate::store::{BlockStorage, Step, Unfinished};
 
@@ -245,6 +245,7 @@ impl Ingest {
         if config.discard == Discard::New {
             check_discard_new(contents.store_mut(), config, letter.subject, size, false, &StagedTotals::default())?;
         }
+        contents.check_unsent(Addition::single(letter.subject, size, false), ctx)?;
         self.store_message(letter, Ttl::StreamDefault, contents, ctx);
         Ok(())
     }

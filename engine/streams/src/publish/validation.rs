@@ -7,6 +7,7 @@ use crate::api::{require, ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{fields, PublishHeaders};
 use crate::entry::{InboundMessage, SUBJECT_BYTES_MAX};
 use crate::formats::{Format, Rule};
+use crate::retention::Addition;
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -49,6 +50,12 @@ impl StagedTotals {
 
     pub(super) fn subject(&self, subject: &[u8]) -> Option<&StagedSubject> {
         self.subjects.get(subject)
+    }
+
+    /// Returns what these messages and one more add to the stream.
+    pub(super) fn with<'a>(&self, subject: &'a [u8], size: u64, rolls_up: bool) -> Addition<'a> {
+        let on_subject = if rolls_up { 0 } else { self.subject(subject).map_or(0, |staged| staged.count) + 1 };
+        Addition { subject, messages: self.messages + 1, bytes: self.bytes + size, on_subject }
     }
 
     pub(super) fn has_id(&self, id: &[u8]) -> bool {

@@ -144,13 +144,15 @@ impl Expiry {
         self.ahead = None;
     }
 
+    /// `max_age` does not apply to the messages after `until_seq`.
     pub(super) fn due_ns(
         &mut self,
         store: &mut Store<impl BlockStorage>,
         scan: AgeScan<'_>,
+        until_seq: u64,
     ) -> Result<Option<i64>, Unfinished> {
         let by_age = match store.run_aside(|store, step| self.oldest(store, scan, step)) {
-            Ok(oldest) => oldest.map(|(_, time_ns)| {
+            Ok(oldest) => oldest.filter(|&(seq, _)| seq <= until_seq).map(|(_, time_ns)| {
                 let time_ns = self.corrections.age_start_ns(time_ns);
                 time_ns.min(self.ahead.map_or(i64::MAX, |ahead| ahead.earliest_ns)).saturating_add(scan.config.max_age)
             }),

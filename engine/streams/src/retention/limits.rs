@@ -90,6 +90,9 @@ impl<B: BlockStorage> Contents<B> {
         {
             return Ok(false);
         }
+        if totals.first_seq > self.removable_until(ctx.config, ctx.format) {
+            return Ok(false);
+        }
         self.store.await_index_of(totals.first_seq, step)?;
         Ok(self.remove_for(totals.first_seq, Cause::Displaced, ctx))
     }
@@ -102,7 +105,8 @@ impl<B: BlockStorage> Contents<B> {
         step: Step,
         ctx: &StreamContext<'_>,
     ) -> Result<bool, Unfinished> {
-        let Some(block) = block else { return Ok(false) };
+        let until_seq = self.removable_until(ctx.config, ctx.format);
+        let Some(block) = block.filter(|block| block.seqs.end.saturating_sub(1) <= until_seq) else { return Ok(false) };
         let has_timers =
             self.expiry.has_deadline_before(block.seqs.end) || self.schedules.has_any_before(block.seqs.end);
         let is_removed = self.store.remove_first_block(step, |subjects| {
@@ -177,7 +181,8 @@ impl<B: BlockStorage> Contents<B> {
             self.expiry.on_removed(seq);
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }
-        while let Some(seq) = self.expiry.next_too_old(&mut self.store, step, ctx)? {
+        let until_seq = self.removable_until(ctx.config, ctx.format);
+        while let Some(seq) = self.expiry.next_too_old(&mut self.store, step, ctx)?.filter(|&seq| seq <= until_seq) {
             let block = self.expired_block(seq, step, ctx)?;
             if self.displace_block(block, step, ctx)? {
                 continue;
@@ -195,9 +200,10 @@ impl<B: BlockStorage> Contents<B> {
         time_ns: i64,
         format: Format,
     ) -> Result<Option<i64>, Unfinished> {
+        let until_seq = self.removable_until(config, format);
         Ok(self
             .expiry
-            .due_ns(&mut self.store, AgeScan { config, time_ns, format })?
+            .due_ns(&mut self.store, AgeScan { config, time_ns, format }, until_seq)?
             .filter(|_| !self.is_expiry_suspended(config)))
     }
 

@@ -6,12 +6,13 @@ mod expiry;
 mod limits;
 mod policy;
 mod removals;
+mod unsent;
 
 use std::collections::VecDeque;
 
 use crate::api::{Notification, NotificationKind};
 use crate::api::{Retention, StreamContext, StreamSetup};
-use crate::consumer::{Consumer, ConsumerContext, Consumers, RecentDeliveries};
+use crate::consumer::{Confirmed, Consumer, ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::encoding::pieces::Pieces;
@@ -23,6 +24,7 @@ pub(crate) use limits::{await_displaced, may_displace_unloaded};
 use policy::Holds;
 pub(crate) use policy::Needed;
 use removals::Removal;
+pub(crate) use unsent::{keeps_unsent, Addition};
 
 /// A stream's messages and consumers. Messages are added and removed only here, so that the consumers see each change.
 #[derive(Debug)]
@@ -47,6 +49,7 @@ pub(crate) struct Contents<B: BlockStorage> {
     step_work: u64,
     /// The messages that a work queue without consumers has lost to its limits since the last survey.
     pub(crate) unclaimed_losses: u64,
+    pub(crate) confirmed: Confirmed,
 }
 
 /// The progress of a restore. Always `Idle` in format 1.
@@ -106,6 +109,7 @@ impl<B: BlockStorage> Contents<B> {
             checked: None,
             step_work: STEP_WORK,
             unclaimed_losses: 0,
+            confirmed: Confirmed::default(),
         }
     }
 
@@ -199,7 +203,7 @@ impl<B: BlockStorage> Contents<B> {
         now_ns: i64,
         ctx: &'a mut StreamContext<'_>,
     ) -> (&'a mut Consumers, ConsumerContext<'a, B>) {
-        let Self { store, consumers, recent_deliveries, step_work, .. } = self;
+        let Self { store, consumers, recent_deliveries, step_work, confirmed, .. } = self;
         (
             consumers,
             ConsumerContext {
@@ -212,6 +216,8 @@ impl<B: BlockStorage> Contents<B> {
                 now_ns,
                 clock: ctx.clock,
                 format: ctx.format,
+                copy: ctx.config.metadata.copy.as_deref(),
+                confirmed,
             },
         )
     }

@@ -13,7 +13,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 
 use super::removals::{Release, Removal};
-use super::Contents;
+use super::{keeps_unsent, Contents};
 use crate::api::{Retention, StreamContext};
 use crate::consumer::{AckRecord, Consumer, RemovedSeqs};
 use crate::encoding::binary::Reader;
@@ -113,6 +113,7 @@ impl<B: BlockStorage> Contents<B> {
     #[inline]
     pub(crate) fn lacks_interest(&mut self, subject: &[u8], ctx: &StreamContext<'_>) -> bool {
         ctx.config.retention == Retention::Interest
+            && !keeps_unsent(ctx.config, ctx.format)
             && !self.consumers.any_needs(self.store.totals().last_seq + 1, subject)
     }
 
@@ -128,7 +129,7 @@ impl<B: BlockStorage> Contents<B> {
             }
             Retention::Interest => !self.consumers.any_needs(seq, subject.name()),
         };
-        if removable && !self.holds.contains(seq) {
+        if removable && !self.holds.contains(seq) && seq <= self.removable_until(ctx.config, ctx.format) {
             self.delete(seq, ctx);
         }
     }
@@ -146,7 +147,8 @@ impl<B: BlockStorage> Contents<B> {
             return;
         }
         let start = from.max(totals.first_seq);
-        let seqs = start..self.consumers.all_stored_needed_from(start, &self.store).min(totals.last_seq + 1);
+        let last_seq = totals.last_seq.min(self.removable_until(ctx.config, ctx.format));
+        let seqs = start..self.consumers.all_stored_needed_from(start, &self.store).min(last_seq + 1);
         if seqs.is_empty() {
             return;
         }

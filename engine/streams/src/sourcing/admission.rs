@@ -9,7 +9,7 @@ use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{find_header, parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
 use crate::publish::{check_discard_new, check_message_size, Ingest, StagedTotals, RECORD_BYTES_MAX};
-use crate::retention::Contents;
+use crate::retention::{Addition, Contents};
 use crate::store::{BlockStorage, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::subjects::subject::has_wildcard;
@@ -75,6 +75,8 @@ pub(super) fn store(
     }
     let may_purge = config.allow_rollup_hdrs && !config.deny_purge;
     check_limits(&message, may_purge && headers.rollup.is_some(), contents.store_mut(), ctx)?;
+    let addition = Addition::single(message.subject, contents.size_of(&message), may_purge && headers.rollup.is_some());
+    contents.check_unsent(addition, ctx).map_err(Rejection::Invalid)?;
 
     let ttl = headers.ttl.filter(|_| config.allow_msg_ttl).and_then(parse_ttl).unwrap_or(Ttl::StreamDefault);
     let now_ns = ctx.time_ns;

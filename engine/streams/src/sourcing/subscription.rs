@@ -12,6 +12,7 @@ use super::untrusted::{check_delivery, is_flow_control_subject};
 use super::{oversized, Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::api::{AttachSource, Notification, NotificationKind};
+use crate::consumer::asks_for_confirmation;
 use crate::encoding::headers::{find_header, push_number, push_with};
 use crate::entry::{InboundMessage, SUBJECT_BYTES_MAX};
 use crate::store::{BlockStorage, Store};
@@ -39,6 +40,8 @@ pub(super) struct SourceSubscription {
     acked_seq: u64,
     /// Reply subject of the open flow control request, and the last delivery before it.
     flow_control: Option<(Vec<u8>, Position)>,
+    /// The origin relies on the responses, and keeps its messages until then.
+    confirms: bool,
     backlog: Backlog,
     /// Messages that the origin has yet to deliver.
     pending: u64,
@@ -61,9 +64,9 @@ impl SourceSubscription {
         self.consumer.deliver.as_bytes()
     }
 
-    /// Returns whether the origin takes a flow control response for an ack.
+    /// Returns whether the origin takes a flow control response for an ack or a confirmation.
     pub(super) fn takes_acks(&self) -> bool {
-        self.consumer.takes_acks
+        self.consumer.takes_acks || self.confirms
     }
 
     pub(super) fn lag(&self) -> u64 {
@@ -157,6 +160,7 @@ impl SourceSubscription {
         }
         if is_flow_control_subject(reply) && self.flow_control.as_ref().is_none_or(|(open, _)| open != reply) {
             self.flow_control = Some((reply.to_vec(), self.received));
+            self.confirms = asks_for_confirmation(reply);
         }
         if self.consumer.takes_acks && self.backlog.is_blocked() && self.stored_seq > self.acked_seq {
             // The origin can remove the stored messages while the rest wait. Its `max_ack_pending` bounds the backlog.
@@ -166,6 +170,18 @@ impl SourceSubscription {
             }
         }
         self.respond_to_flow_control(ctx);
+        self.confirm_part(ctx);
+    }
+
+    /// Tells an origin that asks for confirmations how far a full stream has got. The request stays open.
+    fn confirm_part(&mut self, ctx: &mut StreamContext<'_>) {
+        let has_news = self.confirms && self.backlog.is_blocked() && self.stored_seq > self.acked_seq;
+        let Some((reply, _)) = self.flow_control.as_ref().filter(|_| has_news && !self.consumer.takes_acks) else {
+            return;
+        };
+        self.acked_seq = self.stored_seq;
+        let headers = format!("NATS/1.0\r\nNats-Last-Consumer: 0\r\nNats-Last-Stream: {}\r\n\r\n", self.stored_seq);
+        ctx.out.send(ctx.address(), reply, b"", headers.as_bytes(), b"");
     }
 
     /// Responds once the messages before the request are stored, because the origin may then remove them.
@@ -208,6 +224,7 @@ impl SourceSubscription {
                 if !self.backlog.block(sourced.seq, demand) {
                     self.on_dropped(ctx.out);
                 }
+                self.confirm_part(ctx);
             }
             Outcome::Rejected(Rejection::Invalid(error)) => {
                 self.error = Some(error);

@@ -185,6 +185,10 @@ impl<B: BlockStorage> Stream<B> {
             RecordKind::Deliveries => contents.apply_deliveries(Reader(body), step, ctx)?,
             RecordKind::ConsumerProgress => contents.consumers_mut().apply_progress(Reader(body), ctx),
             RecordKind::Ack => contents.apply_ack(Reader(body), ctx),
+            RecordKind::Confirmed => {
+                contents.apply_confirmed(Reader(body), ctx);
+                self.must_expire = true;
+            }
             RecordKind::Sourced => {
                 let may_read = ctx.config.allow_msg_counter || may_displace_unloaded(contents.store(), ctx.config);
                 if let Some(subject) = may_read.then(|| SourcedMessage::subject_in(body)).flatten() {
@@ -280,6 +284,8 @@ impl<B: BlockStorage> Stream<B> {
                     push_record(&mut out.propose, kind, |record| record.extend_from_slice(body))
                 }
                 RecordKind::Time | RecordKind::Publisher | RecordKind::Clock => {}
+                // The copy's consumer asks again.
+                RecordKind::Confirmed => {}
             }
         }
         if out.propose.len() > REFUSED_BYTES_MAX {

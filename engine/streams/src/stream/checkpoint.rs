@@ -246,6 +246,7 @@ impl<B: BlockStorage> Stream<B> {
         if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.save_format2(&mut pieces);
         }
+        self.contents.confirmed.save(self.env.config(), format, pieces.open());
         self.ingest.dedupe.save(&mut pieces);
         self.contents.consumers_mut().save(format, self.env.clock(), &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
@@ -278,6 +279,7 @@ impl<B: BlockStorage> Stream<B> {
             part("configurations", &|out| out.extend(serde_json::to_vec(self.env.config()).unwrap_or_default())),
             part("positions of expiry", &|out| expiry.save_age_scan(format, out)),
             StatePart { name: "TTL deadlines", bytes: deadlines.join(0) },
+            part("confirmations", &|out| self.contents.confirmed.save(self.env.config(), format, out)),
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
             StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),
@@ -304,6 +306,7 @@ impl<B: BlockStorage> Stream<B> {
         if self.env.format().has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.restore_format2(rest)?;
         }
+        self.contents.confirmed.restore(self.env.config(), self.env.format(), rest)?;
         self.ingest.dedupe.restore(rest)?;
         self.contents.restore_consumers(rest, self.env.setup())?;
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;

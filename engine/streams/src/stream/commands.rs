@@ -216,6 +216,7 @@ impl<B: BlockStorage> Stream<B> {
             let time_ns = self.env.time_ns();
             self.contents.consumers_mut().iter_mut().for_each(|consumer| consumer.restart_inactivity(time_ns));
         }
+        self.contents.follow_copy(self.env.config(), &config);
         self.replaced_config = Some(Box::new(self.env.replace_config(config)));
         self.configure_parts();
         // An import ends with the update that activates the stream.

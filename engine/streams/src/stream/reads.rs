@@ -135,7 +135,8 @@ impl<B: BlockStorage> Stream<B> {
                 details.advance(self.store(), request, step)?;
                 let view = std::mem::take(details).into_view(request, self.state());
                 let dead_letters = self.dead_letters.outbox().describe(None);
-                Ok(Ok(QueryReply::Info(Box::new(StreamView { dead_letters, ..view }))))
+                let copy = self.contents.describe_copy(self.env.config(), self.env.format());
+                Ok(Ok(QueryReply::Info(Box::new(StreamView { dead_letters, copy, ..view }))))
             }
             Lookup::Message(request, search) => {
                 Ok(search.answer(self.contents.store_mut(), request, step)?.map(QueryReply::Message))

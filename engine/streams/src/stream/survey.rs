@@ -67,6 +67,7 @@ impl<B: BlockStorage> Stream<B> {
         let refusing = sizes.into_iter().filter(|_| config.discard == Discard::New && !config.sealed);
         let near = refusing.filter_map(|(limit, used, max)| LimitUse::if_near(limit, used, max.max(0) as u64));
         let many = LimitUse { limit: "max_consumers", used: consumers, max: 0 };
+        let near = near.chain(self.contents.limits_near_unsent(config, self.env.format()));
         near.chain((consumers >= CONSUMERS_NEAR_LIMIT_MIN).then_some(many)).collect()
     }
 }

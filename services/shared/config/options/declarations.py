@@ -47,6 +47,8 @@ class SiteStream(Struct, frozen=True):
     hub: StreamDeclaration | None
     origin: str
     """The name of the hub's stream that it mirrors, or empty."""
+    unsent: str = "keep"
+    """Whether the site's limits `keep` or `drop` the messages that the hub's copy has not stored."""
 
 
 class EdgeOptions(Struct, frozen=True, kw_only=True):

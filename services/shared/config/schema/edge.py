@@ -101,7 +101,7 @@ def _parse_with_placeholders(entry: Entry, *, is_bucket: bool) -> StreamDeclarat
 
 def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
     block = expect_map(entry.value, f"Expected the declaration of {quote(entry.key)} to be a map")
-    own = Value({key: value for key, value in block.items() if key.lower() != "hub"}, entry.value.at)
+    own = Value({key: value for key, value in block.items() if key.lower() not in ("hub", "unsent")}, entry.value.at)
     site = _parse_with_placeholders(Entry(entry.key, own, entry.context), is_bucket=is_bucket)
     if site.account:
         raise entry.error("a stream of the template has no account; edge has one for all")
@@ -113,6 +113,9 @@ def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
                 raise entry.error("a mirror in the template has the name of the hub's stream, and no domain")
             origin = _check_stream_name(entry, mirror["name"])
     fields = next((value for key, value in block.items() if key.lower() == "hub"), None)
+    unsent = next((value.data for key, value in block.items() if key.lower() == "unsent"), "keep")
+    if unsent not in ("keep", "drop"):
+        raise entry.error("unsent must be keep or drop")
     if fields is None or fields.data is False:
         return SiteStream(site, None, origin)
     if is_bucket and not origin:
@@ -121,7 +124,7 @@ def _site_stream(entry: Entry, *, is_bucket: bool) -> SiteStream:
         if key.lower() in _HUB_ONLY:
             raise entry.error(f"a hub block cannot set {key}")
     hub = _parse_with_placeholders(Entry(entry.key, fields, entry.context), is_bucket=is_bucket)
-    return SiteStream(site, hub, origin)
+    return SiteStream(site, hub, origin, str(unsent))
 
 
 _GRANT_RULES: Final = derive_table(SiteGrant)

@@ -47,6 +47,19 @@ def test_site_reads_the_template_as_the_hub_has_declared_it():
     assert copy["sources"] == [{"name": "Events", "external": {"api": "$JS.007.API", "deliver": "$EDGE.007.up"}}]
 
 
+def test_site_is_told_the_copy_of_each_stream():
+    edge = load_edge("""fleet { edge { streams {
+        A { metadata { note: "x" }, hub {} }, B { unsent: drop, hub {} }, C {}
+    } } }""")
+    assert {name: fields["metadata"] for name, fields in build_site_template(edge, "007")["streams"].items()} == {
+        "A": {"note": "x", "natsfleet-edge.copy": "A_007", "natsfleet-edge.unsent": "keep"},
+        "B": {"natsfleet-edge.copy": "B_007", "natsfleet-edge.unsent": "drop"},
+        "C": {"natsfleet-edge.copy": ""},
+    }
+    with pytest.raises(Exception, match="unsent must be keep or drop"):
+        load_edge("fleet { edge { streams { A { unsent: never, hub {} } } } }")
+
+
 def test_grants_of_the_template_the_group_and_the_site_add_up():
     edge = load_edge("""
         fleet { edge { publish: "a.{{site()}}", buckets { s { mirror { name: s } } }, groups { Tills { subscribe: b } } } }

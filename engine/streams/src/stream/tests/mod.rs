@@ -24,6 +24,7 @@ mod shapes;
 mod sourcing;
 mod survey;
 mod takeover;
+mod unsent;
 mod untrusted_origin;
 
 use proptest::prelude::*;
