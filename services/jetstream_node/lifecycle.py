@@ -285,12 +285,17 @@ class JetStreamNode:
         core, machine = self._core, self._core.meta.machine
         if machine.store_format >= STORE_FORMAT_MAX or not machine.has_held_streams:
             return
+        maintenance = Maintenance(
+            machine, core.nodes, core.leaders, core.reconciler, core.transfers, core.rpc, self._api.remover
+        )
         if core.settings.auto_finalize:
             core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once all nodes can read it")
-            maintenance = Maintenance(
-                machine, core.nodes, core.leaders, core.reconciler, core.transfers, core.rpc, self._api.remover
-            )
             nursery.start_soon(maintenance.finalize_when_possible)
+        elif core.settings.is_enrolled_site:
+            from services.jetstream_node.site_upgrade import finalize_once_confirmed  # Lazy import: only for a site.
+
+            core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once the hub copies a stream")
+            nursery.start_soon(finalize_once_confirmed, maintenance, core.registry, core.store)
         else:
             core.resources.log.warn(
                 f"JetStream uses stored format {machine.store_format}, which allows a rollback but lacks newer features "

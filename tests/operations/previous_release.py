@@ -18,6 +18,9 @@ from tests.durability.idle_streams import IDLE_STREAMS, read_store_format
 from tests.durability.test_conversion import wait_converted
 from tests.durability.test_formats import check_contents, check_orders, unpack
 from tests.kit.certificates import CertificateAuthority
+from tests.kit.edge_hub import EdgeHub
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import ClusterSettings, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import REPOSITORY
@@ -92,6 +95,38 @@ async def test_stream_moves_between_releases(fleet, release, source, target):
             message = (await js.api("STREAM.MSG.GET.S", seq=seq))["message"]
             assert base64.b64decode(message["data"]) == b"%020000d" % seq
     assert [str(release) in read_command_line(cluster.servers[name]) for name in ("n1", "n2")] == [False, True]
+
+
+async def test_site_of_the_release_works_with_this_hub_and_finalizes_itself_after_its_upgrade(fleet, release):
+    hub = await EdgeHub(fleet).wait_ready()
+    await hub.join((await hub.add("shop"))["token"])
+    config, store = hub.format_site_config("shop"), fleet.folder / "shop"
+
+    async def send_event(count):
+        async with jetstream_client(fleet["shop"]) as shop:
+            await shop.wait_for_messages("EVENTS", count - 1)
+            await shop.wait_for_stream_interest("events.shop.sale")
+            await shop.publish("events.shop.sale")
+
+    async def wait_for_copy(count):
+        async with jetstream_client(fleet["n1"]) as center:
+            await center.wait_for_messages("EVENTS_shop", count)
+
+    fleet.start("shop", config, build=release)
+    await send_event(1)
+    await wait_for_copy(1)
+    assert not re.search(r"\[(ERR|FTL)\]|has not applied", fleet["shop"].log_text())
+
+    fleet.kill("n1")
+    fleet.start("shop", config)
+    await send_event(2)
+    fleet.start("shop", config, build=release)  # It has not reached its hub, so it can go back.
+    await send_event(3)
+
+    fleet.restart("n1")
+    fleet.start("shop", config)
+    await wait_for_copy(3)
+    await eventually(lambda: read_store_format(store) == STORE_FORMAT_MAX, within_s=30)
 
 
 async def test_cluster_with_idle_streams_upgrades_and_rolls_back(fleet, release):

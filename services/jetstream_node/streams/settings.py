@@ -19,6 +19,7 @@ class NodeSettings:
         self._default_memory_bytes = memory_bytes
         self._default_file_bytes = file_bytes
         self.auto_finalize: Final = options.fleet.auto_finalize
+        self.is_enrolled_site: Final = bool(options.fleet.template_file)
         self.allows_sync_intervals: Final = options.fleet.stream_sync_intervals
         self.reads_locally: Final = options.fleet.local_reads
         self.backup_interval_ns = options.fleet.backup_interval_ns
