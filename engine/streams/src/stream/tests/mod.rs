@@ -1,5 +1,6 @@
 //! Stream behaviour tests, driven by committed entries.
 
+mod arbitrary_bytes;
 mod batches;
 mod bounded_steps;
 mod clocks;
