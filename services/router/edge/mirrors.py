@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -10,13 +10,16 @@ import msgspec
 from services.router.jetstream.client import JetStreamClient, RejectedError
 from services.shared.config.units import SECOND
 from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.wire.edge import format_downward_prefix, format_mirror_consumer
+from services.shared.wire.base62 import short_hash
+from services.shared.wire.edge import format_downward_prefix
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 REQUEST_BYTES_MAX: Final = 16 << 10
 TIMEOUT_S: Final = 5.0
 INACTIVE_NS: Final = 10 * SECOND
+OWNER_KEY: Final = "_nats.fleet.mirror"
+"""In a consumer's metadata, tells the mirrors of one site apart."""
 
 
 class _Choices(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -29,6 +32,17 @@ class _Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     filter_subject: str = ""
     filter_subjects: tuple[str, ...] = ()
     idle_heartbeat: int = 0
+    metadata: dict[str, str] = {}
+    """The hub reads it, and writes the consumer's metadata itself."""
+
+
+class _Config(msgspec.Struct, frozen=True):
+    metadata: dict[str, str] = {}
+
+
+class _Consumer(msgspec.Struct, frozen=True):
+    config: _Config
+    push_bound: bool = False
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -42,9 +56,12 @@ class MirrorResponse(NamedTuple):
 
 
 async def open_mirror(
-    client: JetStreamClient, site: str, allowed: Container[str], body: bytes
+    client: JetStreamClient, site: str, allowed: Mapping[str, Sequence[str]], body: bytes
 ) -> MirrorResponse | None:
-    """Replace the site's consumer on a stream. Return None, or raise StoreError, if JetStream does not respond."""
+    """Replace the consumer of one of the site's mirrors. `allowed` has the names that those may have, by stream.
+
+    Return None, or raise StoreError, if JetStream does not respond.
+    """
     try:
         return await _open(client, site, allowed, body)
     except RejectedError as error:
@@ -53,7 +70,9 @@ async def open_mirror(
         return MirrorResponse(b"", msgspec.json.encode({"type": kind, "error": details}))
 
 
-async def _open(client: JetStreamClient, site: str, allowed: Container[str], body: bytes) -> MirrorResponse | None:
+async def _open(
+    client: JetStreamClient, site: str, allowed: Mapping[str, Sequence[str]], body: bytes
+) -> MirrorResponse | None:
     try:
         request = decode_json(body, _Request, bytes_max=REQUEST_BYTES_MAX)
     except InvalidJsonError as error:
@@ -67,8 +86,9 @@ async def _open(client: JetStreamClient, site: str, allowed: Container[str], bod
         raise RejectedError("stream not found", err_code=ErrorCode.STREAM_NOT_FOUND)
     if info.config.get("retention") != "limits":
         raise RejectedError("a site can mirror only a stream with limits retention, from which reading removes nothing")
-    name = format_mirror_consumer(site)
-    await client.delete_consumer(stream, name)
+    owner = _identify_mirror(choices)
+    name = await _free_consumer_name(client, stream, allowed[stream], owner)
+    metadata = {"_nats.mirror.domain": site, OWNER_KEY: owner}
     config = msgspec.to_builtins(choices) | {
         "name": name,
         "ack_policy": "none",
@@ -77,8 +97,35 @@ async def _open(client: JetStreamClient, site: str, allowed: Container[str], bod
         "idle_heartbeat": max(choices.idle_heartbeat, SECOND),
         "inactive_threshold": INACTIVE_NS,
         "direct": True,
-        "metadata": {"_nats.mirror.domain": site},
+        "metadata": metadata,
     }
     payload = msgspec.json.encode({"stream_name": stream, "config": config})
     found = await client.request(f"{client.prefix}CONSUMER.CREATE.{stream}.{name}", payload, timeout_s=TIMEOUT_S)
     return MirrorResponse(found[0].headers, found[0].payload) if found else None
+
+
+def _identify_mirror(choices: _Choices) -> str:
+    """Older releases of nats-server do not name the mirror, so its filters count too."""
+    name = choices.metadata.get("_nats.mirror.stream", "")
+    return short_hash(msgspec.json.encode([name, choices.filter_subject, choices.filter_subjects]).decode())
+
+
+async def _free_consumer_name(client: JetStreamClient, stream: str, names: Sequence[str], owner: str) -> str:
+    """Return a name that is unused, or whose consumer was the mirror's own or idle and is now deleted."""
+    idle = list[str]()
+    for name in names:
+        found = await client.find(_Consumer, f"CONSUMER.INFO.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
+        if found is None:
+            return name
+        if found.config.metadata.get(OWNER_KEY, owner) == owner:
+            await client.delete_consumer(stream, name)
+            return name
+        if not found.push_bound:
+            idle.append(name)
+    if not idle:
+        raise RejectedError(
+            f"a site can have {len(names)} mirrors of this stream; add further ones to the hub's template",
+            err_code=ErrorCode.MAX_CONSUMERS_REACHED,
+        )
+    await client.delete_consumer(stream, idle[0])
+    return idle[0]

@@ -25,7 +25,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.router.system.peer_requests import PeerRequests
 from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.site_template import combine_grants
+from services.shared.config.site_template import list_mirror_consumers
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import MqttEngine
@@ -193,8 +193,9 @@ class EdgeService:
             if (site := self._leafnodes.enrolled.get(request.sender)) is not None:
                 # The requests of one site replace each other's consumers, so the last one must finish last.
                 async with self._mirror_locks.setdefault(site.name, trio.Lock()):
-                    store, grant = await self._open_store(), combine_grants(self._require_edge(), site.name, site.group)
-                    if response := await open_mirror(store.client, site.name, grant.mirror, request.payload):
+                    store = await self._open_store()
+                    allowed = list_mirror_consumers(self._require_edge(), site.name, site.group)
+                    if response := await open_mirror(store.client, site.name, allowed, request.payload):
                         message = Message(request.account, request.reply, response.payload, b"", response.headers)
                         self._core.engine.publish([message])
         if count := self._mirror_requests.pop(request.sender) - 1:

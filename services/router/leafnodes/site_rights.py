@@ -6,7 +6,8 @@ See docs/design/identity.md#edge-sites.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import product
 from typing import Final
 
 from msgspec import Struct
@@ -20,7 +21,7 @@ from services.router.leafnodes.protocol import LeafConnect
 from services.router.leafnodes.registry import PendingLeaf
 from services.shared.config.declared_json import BUCKET_PREFIX
 from services.shared.config.options.declarations import EdgeOptions, SiteGrant
-from services.shared.config.site_template import combine_grants
+from services.shared.config.site_template import combine_grants, list_mirror_consumers
 from services.shared.identity.nkeys import KeyKind, decode_signature, is_public, verify
 from services.shared.identity.permissions import UNLIMITED, Permissions, ResponsePermission, SubjectPermission
 from services.shared.system.enrolment import SiteRecord, hash_secret
@@ -112,7 +113,8 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
     if policy.edge is None or (account := find_account(policy.edge, policy.directory)) is None:
         return None
     grant = combine_grants(policy.edge, record.name, record.group)
-    permissions = _build_permissions(record.name, grant, f"{domain or '_'}.{short_hash(account.name)}")
+    consumers = list_mirror_consumers(policy.edge, record.name, record.group)
+    permissions = _build_permissions(record.name, grant, consumers, f"{domain or '_'}.{short_hash(account.name)}")
     limits = effective_limits(account, policy.directory)
     return Authorized(
         account=account,
@@ -124,7 +126,9 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
     )
 
 
-def _build_permissions(site: str, grant: SiteGrant, hub_scope: str) -> Permissions:
+def _build_permissions(
+    site: str, grant: SiteGrant, consumers: Mapping[str, Sequence[str]], hub_scope: str
+) -> Permissions:
     """`hub_scope` is the domain and the account's hash, with which the long forms of the hub's ack subjects start."""
     # The long forms of ack subjects have more tokens than any that a stream with the site's name has at the hub.
     ack = f"$JS.ACK.{site}.*.*.*"
@@ -142,7 +146,7 @@ def _build_permissions(site: str, grant: SiteGrant, hub_scope: str) -> Permissio
     )
     publish = (
         f"{subjects.format_upward_prefix(site)}.>",
-        *_list_mirror_subjects(site, grant, hub_scope),
+        *_list_mirror_subjects(consumers, hub_scope),
         *grant.publish,
     )
     return Permissions(
@@ -152,12 +156,11 @@ def _build_permissions(site: str, grant: SiteGrant, hub_scope: str) -> Permissio
     )
 
 
-def _list_mirror_subjects(site: str, grant: SiteGrant, hub_scope: str) -> Iterator[str]:
+def _list_mirror_subjects(consumers: Mapping[str, Sequence[str]], hub_scope: str) -> Iterator[str]:
     # The router refuses a stream that the site may not mirror, with an error that the mirror shows.
     yield f"{subjects.MIRROR_API}.CONSUMER.CREATE.>"
-    consumer = subjects.format_mirror_consumer(site)
-    for stream in grant.mirror:
-        for scope in (stream, f"{hub_scope}.{stream}"):
+    for stream, names in consumers.items():
+        for scope, consumer in product((stream, f"{hub_scope}.{stream}"), names):
             yield f"$JS.FC.{scope}.{consumer}.*"
             yield f"$JS.ACK.{scope}.{consumer}.HOLD"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from services.shared.config.options.declarations import (
     SiteStream,
     StreamDeclaration,
 )
-from services.shared.wire.edge import MIRROR_API, format_downward_prefix, format_upward_prefix
+from services.shared.wire.edge import MIRROR_API, format_downward_prefix, format_mirror_consumer, format_upward_prefix
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
 from services.shared.wire.untrusted_json import parse_json
@@ -23,6 +24,8 @@ from services.shared.wire.untrusted_json import parse_json
 SITE_PLACEHOLDER: Final = "{{site()}}"
 TEMPLATE_BYTES_MAX: Final = 32 << 10
 """The hub sends a site its template in one INFO line."""
+MIRRORS_MAX: Final = 4
+"""How many mirrors of one stream a site may have, unless the template has more."""
 
 
 def combine_grants(edge: EdgeOptions, site: str, group: str) -> SiteGrant:
@@ -38,6 +41,16 @@ def combine_grants(edge: EdgeOptions, site: str, group: str) -> SiteGrant:
         subscribe=combine(*(each.subscribe for each in grants)),
         mirror=combine(*(each.mirror for each in grants)),
     )
+
+
+def list_mirror_consumers(edge: EdgeOptions, site: str, group: str) -> dict[str, list[str]]:
+    """Return the names of the consumers that the site may have, by the hub's streams that it may mirror."""
+    declared = Counter(each.origin.replace(SITE_PLACEHOLDER, site) for each in edge.template)
+    consumers = dict[str, list[str]]()
+    for stream in combine_grants(edge, site, group).mirror:
+        count = max(declared[stream], MIRRORS_MAX)
+        consumers[stream] = [format_mirror_consumer(site, place) for place in range(1, count + 1)]
+    return consumers
 
 
 def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:

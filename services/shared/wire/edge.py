@@ -54,6 +54,6 @@ def format_hub_reply_prefix(site: str) -> str:
     return f"$EDGE.{site}.hub"
 
 
-def format_mirror_consumer(site: str) -> str:
-    """Return the name of the one consumer that the site has on each stream that it mirrors."""
-    return f"EDGE_{site}"
+def format_mirror_consumer(site: str, place: int = 1) -> str:
+    """Return the name of one of the consumers that the site may have on a stream that it mirrors."""
+    return f"EDGE_{site}" if place == 1 else f"EDGE{place}_{site}"
