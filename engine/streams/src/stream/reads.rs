@@ -26,7 +26,6 @@ struct QueryAnswer {
 
 /// A query that may be long, with its progress.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "only a lookup that is long is stored, and then in a box")]
 pub(super) enum Lookup {
     Info(InfoRequest, InfoDetails),
     Message(GetRequest, MessageSearch),
