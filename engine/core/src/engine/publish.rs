@@ -11,6 +11,7 @@ use crate::mqtt::headers::{push_number, requested_qos, PLAIN};
 use crate::mqtt::session::Parts;
 use crate::protocol::claim::may_have_marks;
 use crate::protocol::client::Publish;
+use crate::protocol::forged_request_info::without_forged_info;
 use crate::protocol::publisher_header::may_have_stamp;
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
@@ -59,14 +60,14 @@ impl Engine {
         match self.judge_rights(slot, account, message, p.reply, Headers::MayChange, now_ns) {
             Verdict::Allowed => self.publish_admitted(slot, p, buffer, now_ns),
             Verdict::Confined(headers) => {
-                self.publish_confined(slot, Parts { headers: &headers, ..message }, p.reply, now_ns)
+                self.publish_rewritten(slot, Parts { headers: &headers, ..message }, p.reply, now_ns)
             }
             Verdict::Refused => {}
         }
     }
 
     #[cold]
-    fn publish_confined(&mut self, slot: u32, message: Parts<'_>, reply: &[u8], now_ns: u64) {
+    fn publish_rewritten(&mut self, slot: u32, message: Parts<'_>, reply: &[u8], now_ns: u64) {
         self.with_frame(message, reply, |engine, p| engine.publish_admitted(slot, p, &[], now_ns));
     }
 
@@ -75,6 +76,10 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let Some(account) = self.accounts.get(conn.admission.account) else { return };
         let headers = headers_to_search(p);
+        if let Some(cleaned) = headers.filter(|_| conn.is_client()).and_then(without_forged_info) {
+            let message = to_parts(p.subject, p.header_bytes, p.body);
+            return self.publish_rewritten(slot, Parts { headers: &cleaned, ..message }, p.reply, now_ns);
+        }
         if let Some(qos) = headers.and_then(requested_qos).filter(|_| conn.kind == ConnKind::Client) {
             return self.publish_with_qos(slot, p, qos, now_ns);
         }

@@ -55,7 +55,7 @@ impl Block {
         if publish.qos > 0 {
             block.number(STORED, crc32c::crc32c(subject).into());
         }
-        block.properties(publish.properties, |name| name == REQUEST_INFO);
+        block.properties(publish.properties, |name| name.eq_ignore_ascii_case(REQUEST_INFO));
         block
     }
 

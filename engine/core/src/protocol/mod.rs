@@ -7,6 +7,7 @@ mod conn_kind;
 pub mod connect;
 pub mod error_codes;
 pub mod errors;
+pub(crate) mod forged_request_info;
 mod gateway_reply;
 pub mod hold;
 pub mod line_text;
