@@ -105,3 +105,25 @@ async def test_job_that_is_acknowledged_after_unsubscribe_is_not_repeated(mqtt5)
         await leaving.send(ack(PUBACK, first.id))
         await wait_until_done(server)
     assert Counter([first.payload, *(job for _, job in done)]) == Counter(jobs)
+
+
+async def test_message_goes_to_a_member_that_may_read_it(mqtt5):
+    denied = 'permissions { subscribe { deny: "jobs.secret" } }'
+    users = f"{{ user: trusted, password: p }}, {{ user: limited, password: p, {denied} }}"
+    config = mqtt_config() + f"authorization {{ users: [{users}] }}"
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        trusted = await mqtt5(server, user="trusted", password="p")
+        limited = await mqtt5(server, user="limited", password="p")
+        await limited.subscribe("$share/workers/jobs/+", 1)
+
+        # The only member that may read the message is not ready yet.
+        await trusted.publish("jobs/secret", "early", 1)
+        await trusted.publish("jobs/open", "marker", 1)
+        assert await limited.payloads(1) == [b"marker"]
+        await trusted.subscribe("$share/workers/jobs/+", 1)
+        assert await trusted.payloads(1) == [b"early"]
+
+        jobs = [b"%02d" % number for number in range(20)]
+        await trusted.publish_all("jobs/secret", jobs, 1)
+        assert sorted(await trusted.payloads(len(jobs))) == jobs
+        await limited.expect_nothing()
