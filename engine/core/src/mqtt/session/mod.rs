@@ -28,7 +28,7 @@ use self::responses::{Request, Requests};
 use self::retained::RetainedReads;
 pub(crate) use self::store::Failure;
 use self::store::PubAck;
-use self::subscriptions::{Subscriptions, Verdict};
+use self::subscriptions::Subscriptions;
 use crate::mqtt::codec::{AckKind, PacketError, Subscribe, SubscriptionOptions};
 use crate::mqtt::endpoint::{Arrival, Outgoing, Receiver, Sid};
 use crate::mqtt::headers::{parse_number, push_number, Block, Summary};
@@ -212,13 +212,13 @@ impl Session {
         let (headers, payload) = arrival.parts();
         let has_room = !self.is_closed && self.outbound.queued_bytes() < host.backlog_bytes_max();
         let Some(subject) = arrival.subject.strip_prefix(MQTT_MESSAGES_PREFIX) else { return };
-        let Some((delivery, is_repeated)) = self.subscriptions.receive(host, number, &arrival.reply, has_room) else {
+        let Some((delivery, count)) = self.subscriptions.receive(host, number, &arrival.reply, has_room) else {
             return;
         };
-        if self.outbound.admits(host, (delivery, is_repeated), &self.subscriptions)
+        if self.outbound.admits(host, (delivery, count > 1), &self.subscriptions)
             && !self.queue(host, Source::Consumer(delivery), Parts { subject, headers, payload })
         {
-            self.subscriptions.respond(host, delivery, Verdict::Ack, None);
+            self.subscriptions.decline(host, delivery, subject, count);
         }
     }
 

@@ -15,6 +15,12 @@ use crate::mqtt::topic::Filter;
 use crate::mqtt::Grant;
 use crate::subjects::reserved::REQUEUE;
 
+/// How often a shared subscription delivers a message before a member that may not read it gives it up. Without a limit,
+/// messages that no member may read would fill `max_ack_pending` and stop the group.
+const OFFERS_MAX: u64 = 30;
+/// Has the consumer offer a message again after 100 ms.
+const PASS_ON: &[u8] = br#"-NAK {"delay":100000000}"#;
+
 /// One delivery of a consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Delivery {
@@ -42,6 +48,8 @@ impl Delivery {
 pub(super) enum Verdict {
     Ack,
     Nak,
+    /// The message is for another member of a shared subscription.
+    PassOn,
     InProgress,
     Requeue,
 }
@@ -101,6 +109,7 @@ impl Subscription {
         let payload = match verdict {
             Verdict::Ack => &[],
             Verdict::Nak => &b"-NAK"[..],
+            Verdict::PassOn => PASS_ON,
             Verdict::InProgress => &b"+WPI"[..],
             Verdict::Requeue => REQUEUE,
         };
@@ -313,7 +322,7 @@ impl Subscriptions {
         }
     }
 
-    /// Returns the delivery that an ack subject names, if it is the next one, and whether it is a redelivery.
+    /// Returns the delivery that an ack subject names, if it is the next one, and the message's delivery count.
     /// Without `has_room`, stops the consumer.
     pub fn receive(
         &mut self,
@@ -321,7 +330,7 @@ impl Subscriptions {
         number: u32,
         ack_subject: &[u8],
         has_room: bool,
-    ) -> Option<(Delivery, bool)> {
+    ) -> Option<(Delivery, u64)> {
         let subscription = self.by_number.get_mut(&number)?;
         let tokens: Vec<&[u8]> = ack_subject.split(|&byte| byte == b'.').collect();
         let [stream, consumer, count, seq, consumer_seq, time_ns, ..] =
@@ -334,17 +343,18 @@ impl Subscriptions {
         }
         let (seq, consumer_seq) = (parse_number(seq)?, parse_number(consumer_seq)?);
         let delivery = Delivery { number, seq, consumer_seq, time_ns: parse_number(time_ns).unwrap_or(0) };
+        let count: u64 = parse_number(count)?;
         let is_member = subscription.is_shared() && subscription.is_permitted && !subscription.is_draining;
         match &mut subscription.flow {
             Flow::Open(_) if !has_room => subscription.stop(host, number),
-            Flow::Open(None) => return Some((delivery, count != b"1")),
+            Flow::Open(None) => return Some((delivery, count)),
             Flow::Open(Some(next)) if *next == delivery.consumer_seq => {
                 *next = next.wrapping_add(1);
-                return Some((delivery, count != b"1"));
+                return Some((delivery, count));
             }
             Flow::Open(_) => subscription.flow = Flow::Requeuing(Attempt::new(host)),
             // A pause does not stop the deliveries that are already on their way.
-            Flow::Stopped if has_room && is_member => return Some((delivery, count != b"1")),
+            Flow::Stopped if has_room && is_member => return Some((delivery, count)),
             Flow::Stopped | Flow::Requeuing(_) => {}
         }
         self.unsettled.insert(number);
@@ -356,6 +366,14 @@ impl Subscriptions {
     pub fn respond(&self, host: &mut impl Host, delivery: Delivery, verdict: Verdict, token: Option<Token>) -> bool {
         let subscription = self.get(delivery.number).filter(|found| !found.consumer.is_empty());
         subscription.map(|found| found.respond(host, delivery, verdict, token)).is_some()
+    }
+
+    /// Responds to a delivery that the client does not get. Another member of a shared subscription may be allowed to.
+    pub fn decline(&self, host: &mut impl Host, delivery: Delivery, subject: &[u8], count: u64) {
+        let Some(subscription) = self.get(delivery.number) else { return };
+        let is_for_others = subscription.is_shared() && !host.may_subscribe(subject, subscription.filter.group());
+        let verdict = if is_for_others && count < OFFERS_MAX { Verdict::PassOn } else { Verdict::Ack };
+        self.respond(host, delivery, verdict, None);
     }
 
     /// Has another member of a shared subscription receive a message.

@@ -12,7 +12,7 @@ use crate::routing::consumer_delivery::ConsumerDelivery;
 use crate::routing::dispatcher::{
     annotated, apply_backlog_limits, delivered_subject, is_denied, is_nearly_full, Dispatcher,
 };
-use crate::subjects::reserved::is_delivery;
+use crate::subjects::reserved::{is_delivery, MQTT_MESSAGES_PREFIX};
 use crate::subjects::sublist::{MatchResult, Target};
 
 impl Dispatcher<'_> {
@@ -27,6 +27,9 @@ impl Dispatcher<'_> {
             (Sid::Control(_), _) => {
                 self.deliver_internal(message, matched, target);
                 return true;
+            }
+            (Sid::Consumer(_), Some(delivery)) if self.is_for_other_member(matched, target, delivery.subject) => {
+                return false
             }
             (Sid::Consumer(_), Some(delivery)) => (delivery.reply, delivery.subject),
             (Sid::Responses | Sid::Store, None) => (&[][..], subject),
@@ -43,6 +46,22 @@ impl Dispatcher<'_> {
         });
         self.subs.get_mut(target.sub).into_iter().for_each(|sub| sub.delivered += 1);
         true
+    }
+
+    /// Whether this member of a shared subscription may not read a stored message, and another one on this router may.
+    fn is_for_other_member(&self, matched: &MatchResult, target: &Target, stored_subject: &[u8]) -> bool {
+        let Some(name) = self.subs.get(target.sub).and_then(|sub| sub.queue.as_deref()) else { return false };
+        let Some(subject) = stored_subject.strip_prefix(MQTT_MESSAGES_PREFIX) else { return false };
+        let may_read = |member: &Target| {
+            let Some(conn) = self.conns.get(member.conn) else { return false };
+            let permissions = conn.admission.permissions.as_ref();
+            conn.closing.is_none() && permissions.is_none_or(|permissions| !permissions.denies_delivery(subject, None))
+        };
+        if may_read(target) {
+            return false;
+        }
+        let group = matched.queues.iter().find(|queue| *queue.name == *name);
+        group.is_some_and(|queue| queue.members.iter().any(may_read))
     }
 
     #[inline]
