@@ -234,7 +234,7 @@ class BackupTransfers:
         on_received: Callable[[IO[bytes], bytes], Awaitable[bytes]],
     ) -> int:
         """Spool chunks until the upload ends or times out. Return the number of bytes received."""
-        from services.jetstream_node.backup.spool import open_spool  # Lazy: it loads `cryptography`.
+        from services.shared.backup.spool import open_spool  # Lazy: it loads `cryptography`.
 
         account = subscriptions[0].account
         try:

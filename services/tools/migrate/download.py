@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import secrets
-import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
@@ -17,6 +16,7 @@ import msgspec
 from services.shared.backup.archive import END, encode_entry
 from services.shared.backup.consumers import SavedConsumer
 from services.shared.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
+from services.shared.backup.spool import open_spool
 from services.shared.client.client import Inbox, RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import READER_PREFIX, ApiError, JetStream
@@ -104,7 +104,7 @@ async def download_messages(
     failure = f"cannot read stream {stream.name} of the {js.side}"
     causes = []
     for way in list_ways(js, stream, after=after) if ways is None else ways:
-        with tempfile.TemporaryFile() as file:
+        with open_spool() as file:
             try:
                 try:
                     batches = await _download(js, stream, file, way=way, after=after)
@@ -136,7 +136,7 @@ async def _download(js: JetStream, stream: StreamInfo, file: IO[bytes], *, way: 
 async def download_consumers(js: JetStream, stream: StreamInfo) -> dict[str, SavedConsumer]:
     """Read consumers from a snapshot, the only API that lists pending messages. Return none if that would be slow."""
     if js.has_archives or (_has_snapshots(js, stream) and stream.state.bytes <= TAR_BYTES_MAX):
-        with tempfile.TemporaryFile() as file, suppress(ValueError, RequestError):
+        with open_spool() as file, suppress(ValueError, RequestError):
             limit = HEAD_BYTES if js.has_archives else math.inf
             state = (await save_snapshot(js, stream, file, consumers=True, limit=limit)).state
             return open_backup(file, StreamBounds(state.first_seq, state.last_seq)).consumers

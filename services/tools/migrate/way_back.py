@@ -5,13 +5,13 @@ Each frozen original is replaced by a restore of its frozen copy. The markers on
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Mapping
 from typing import IO, Final
 
 import msgspec
 
 from services.shared.backup.reader import rewrite_messages
+from services.shared.backup.spool import open_spool
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import READER_PREFIX, JetStream
 from services.shared.engine.native import drop_origin_identities
@@ -117,7 +117,7 @@ class WayBack:
             if reader.startswith(READER_PREFIX):  # left by a run that was killed while it verified
                 await self.source.delete_consumer(name, reader)
         stream = await self.source.stream(name)
-        with tempfile.TemporaryFile() as saved, tempfile.TemporaryFile() as rewritten:
+        with open_spool() as saved, open_spool() as rewritten:
             record.at_cutover = (await save_snapshot(self.source, stream, saved, consumers=True)).state
             file = saved
             if stream.config.get("sources"):

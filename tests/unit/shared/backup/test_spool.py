@@ -1,8 +1,8 @@
-"""The temporary file for the upload of a restore."""
+"""The temporary file for a restore or a migration."""
 
 from pathlib import Path
 
-from services.jetstream_node.backup import spool
+from services.shared.backup import spool
 
 
 def test_spool_returns_what_was_written_and_has_no_plaintext_on_the_disk(tmp_path, monkeypatch):

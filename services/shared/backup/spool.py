@@ -1,4 +1,4 @@
-"""The temporary file for the upload of a restore. No plaintext reaches the disk, as an encrypted store promises."""
+"""The temporary file for a restore or a migration. No plaintext reaches the disk, as an encrypted store promises."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ _KEY_BYTES: Final = 32
 _BLOCK_BYTES: Final = 16
 
 
-def open_spool(directory: str) -> IO[bytes]:
-    """Return a file without a name, which moves from memory to `directory` when it grows. Write each byte only once."""
+def open_spool(directory: str | None = None) -> IO[bytes]:
+    """Return a file without a name, which moves from memory to `directory`, or else to `TMPDIR`, when it grows.
+
+    Write each byte only once.
+    """
     return io.BufferedRandom(EncryptedFile(tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES, dir=directory)))
 
 
