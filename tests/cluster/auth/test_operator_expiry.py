@@ -8,6 +8,7 @@ from tests.kit.edge_hub import TEMPLATE, Device, EdgeHub
 from tests.kit.eventually import eventually
 from tests.kit.jwts import Issuer, account_jwt, operator_jwt, resolver_preload_config, user_jwt
 from tests.kit.leafnode_peer import leaf_peer
+from tests.kit.servers import ServerKind, running_server
 
 OPERATOR, SIGNER, LASTING = (Issuer("operator") for _ in range(3))
 SYSTEM, APP, OTHER = (Issuer("account") for _ in range(3))
@@ -60,3 +61,12 @@ async def test_users_and_sites_end_with_their_operator_until_a_reload_renews_it(
     await reload_operator(server, changed, issue_operator(3600))
     await connect_as(server, dial, user_jwt(USER, APP))
     assert await device.try_login(server) == ""
+
+
+async def test_operator_admits_nobody_before_its_start(dial):
+    nats = {"type": "operator", "version": 2, "signing_keys": [SIGNER.public]}
+    early = OPERATOR.issue(OPERATOR.public, nats, name="O", nbf=int(time.time()) + 3600)
+    trust = f'operator: ["{early}", "{operator_jwt(LASTING)}"]\nresolver: MEMORY\nsystem_account: {SYSTEM.public}\n'
+    async with running_server(ServerKind.NATSFLEET, config=trust + ACCOUNTS) as server:
+        await expect_rejected(server, dial, user_jwt(USER, APP))
+        await connect_as(server, dial, user_jwt(USER, OTHER))
