@@ -141,6 +141,8 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
             raise AccountExpiredError(account.name)
         if account_claims.operator_expires_s and now_s > account_claims.operator_expires_s:
             raise AccountExpiredError(account.name, kind="Operator")
+        if account_claims.operator_starts_s > now_s:
+            raise InvalidJwtError("Operator JWT is not yet valid")
         if account_claims.not_before_s > now_s:
             raise InvalidJwtError("Account JWT is not yet valid")
         if limits.bearer and account_claims.disallow_bearer:

@@ -58,6 +58,16 @@ def issuer_expiries(operator_jwts: tuple[str, ...]) -> Mapping[str, int]:
     return {key: 0 if 0 in times_s else max(times_s) for key, times_s in expiries.items()}
 
 
+@lru_cache(maxsize=1)
+def _issuer_starts(operator_jwts: tuple[str, ...]) -> Mapping[str, int]:
+    """Return when each key of the operators becomes valid, or 0. The earliest counts for a key that several have."""
+    starts: dict[str, list[int]] = {}
+    for claims in map(decode_unverified, operator_jwts):
+        for key in (claims["sub"], *get_strings(claims["nats"], "signing_keys")):
+            starts.setdefault(key, []).append(get_claim(claims, "nbf", int))
+    return {key: min(times_s) for key, times_s in starts.items()}
+
+
 def check_any_operator_is_valid(operator_jwts: tuple[str, ...], *, now_s: float) -> None:
     """Raise ValidationError if all operators have expired, so that nobody could log in."""
     if all(0 < expires_s < now_s for expires_s in issuer_expiries(operator_jwts).values()):
@@ -80,9 +90,11 @@ def _with_operator_terms(
 ) -> AccountOptions:
     strict = claims.issuer in strict_issuers(operator_jwts)
     expires_s = issuer_expiries(operator_jwts).get(claims.issuer, 0)
-    if not strict and not expires_s:
+    starts_s = _issuer_starts(operator_jwts).get(claims.issuer, 0)
+    if not strict and not expires_s and not starts_s:
         return account  # A reload recognizes an unchanged account by its identity.
-    return replace(account, claims=replace(claims, strict=strict, operator_expires_s=expires_s))
+    claims = replace(claims, strict=strict, operator_starts_s=starts_s, operator_expires_s=expires_s)
+    return replace(account, claims=claims)
 
 
 def with_trusted_accounts(options: Options) -> Options:

@@ -92,8 +92,8 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     """Account settings that only a JWT can express. Times are Unix seconds, 0 if unset.
 
     `permissions` is the default for users. `activations` holds the tokens of imports, and `inactive_imports` the
-    imports that were dropped. With `strict`, the account's identity key cannot issue users. `strict` and
-    `operator_expires_s` come from the JWT of the operator that has signed the account.
+    imports that were dropped. With `strict`, the account's identity key cannot issue users. `strict`,
+    `operator_starts_s` and `operator_expires_s` come from the JWT of the operator that has signed the account.
     """
 
     jwt: str
@@ -104,6 +104,7 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     expires_s: int = 0
     not_before_s: int = 0
     strict: bool = False
+    operator_starts_s: int = 0
     operator_expires_s: int = 0
     owns_cluster_traffic: bool = False
     signing_keys: tuple[SigningKey, ...] = ()
