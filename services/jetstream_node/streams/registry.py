@@ -24,6 +24,8 @@ from services.shared.telemetry.log import NOTHING, About
 _HASH_MULTIPLIER: Final = 0x9E37_79B9_7F4A_7C15
 CHECKSUM_MASK: Final = (1 << 64) - 1
 _NOT_ENCODED: Final = Raw()
+_BUCKET_PREFIXES: Final = {"$KV": "KV_", "$O": "OBJ_"}
+"""The start of a bucket's stream name, by the first token of its subjects."""
 _REMOVED_MAX: Final = 256
 """The stream worker removes a stream after the registry does, so the log needs the names of the latest ones."""
 
@@ -253,8 +255,16 @@ class Account:
 
     def stream_names(self, subject: str) -> list[str]:
         """Return the sorted names of the streams that overlap with `subject`, or of all. Do not modify the list."""
-        names = self._find_names(subject)
+        names = self._find_names(subject) or self._find_mirrored_bucket(subject)
         return [name for name in names if not self.is_purged(self.streams[name])] if self.purged_below else names
+
+    def _find_mirrored_bucket(self, subject: str) -> list[str]:
+        """Some clients look up the stream of a key or an object by its subject, and a mirror has no subjects."""
+        kind, _, rest = subject.partition(".")
+        if kind not in _BUCKET_PREFIXES:
+            return []
+        stream = self.streams.get(_BUCKET_PREFIXES[kind] + rest.partition(".")[0])
+        return [stream.name] if stream is not None and stream.config.mirror is not None else []
 
     def _find_names(self, subject: str) -> list[str]:
         if not subject:
