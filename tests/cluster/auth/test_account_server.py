@@ -96,10 +96,8 @@ async def test_query_parameters_and_cache_headers(web: httpx.AsyncClient) -> Non
     header, claims, signature = (await web.get(path, params={"decode": "true"})).text.strip().split("\r\n")
     assert (json.loads(header)["alg"], signature) == ("ed25519-nkey", jwt.rpartition(".")[2])
     plain = await web.get(path, headers={"Origin": "http://localhost"})
-    assert (
-        plain.headers["ETag"] == f'"{json.loads(claims)["jti"]}"'
-        and plain.headers["Access-Control-Allow-Origin"] == "*"
-    )
+    assert plain.headers["ETag"] == f'"{json.loads(claims)["jti"]}"'
+    assert "Access-Control-Allow-Origin" not in plain.headers
     assert 900 < int(plain.headers["Cache-Control"].split(",")[0].removeprefix("max-age=")) <= 1000
     assert (await web.get(path, headers={"If-None-Match": plain.headers["ETag"]})).status_code == 304
     assert (await web.get(path, params={"jti": "x"})).status_code == 501
