@@ -13,8 +13,6 @@ from typing import Final, TypeVar
 
 import trio
 from starlette.applications import Starlette
-from starlette.middleware import Middleware
-from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
@@ -104,8 +102,7 @@ class Site:
             Route("/jwt/v1/accounts/{account}", self._post, methods=["POST"]),
             Route("/jwt/v1/pack", self._pack),
         ]
-        cors = Middleware(CORSMiddleware, allow_origins=["*"], allow_methods=["GET", "POST"], allow_headers=["*"])
-        return Starlette(routes=routes, middleware=[cors], exception_handlers={RequestError: _describe_error})
+        return Starlette(routes=routes, exception_handlers={RequestError: _describe_error})
 
     async def _probe(self, request: Request) -> Response:
         await self._calls.ping()
