@@ -275,7 +275,7 @@ class BackupTransfers:
             backup = await trio.to_thread.run_sync(lambda: open_backup(spool, bounds, may_split=True))
             await for_each_batch(list(backup.consumers.values()), self._check_sizes)
             for letter in backup.dead_letters:
-                check_batch_size(estimate_size(letter), max_payload=self._max_payload)
+                check_batch_size(estimate_size(letter), max_payload=self._max_payload())
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload())

@@ -81,7 +81,7 @@ class WayBack:
         """An original keeps its layout. The options are those of the way there, and may not fit its server."""
         if original is not None:
             return {"num_replicas": original.config["num_replicas"], "placement": original.config.get("placement")}
-        layout = {"num_replicas": stream.config["num_replicas"], "placement": stream.config.get("placement")}
+        layout: JsonObject = {"num_replicas": stream.config["num_replicas"], "placement": stream.config.get("placement")}
         layout = {"placement": None} | self._settings.adapt(layout)
         if not self._original.client.info.cluster:
             layout["num_replicas"] = 1
