@@ -230,7 +230,8 @@ async def is_refused(js):
 @simulated
 async def test_next_leader_does_not_serve_the_capture_of_another():
     async with simulated_cluster() as cluster, jetstream_client(cluster.servers["n1"]) as js:
-        await cluster.seed("S")
+        await js.create_stream_when_ready("S", num_replicas=3)
+        await js.publish("S.a")
         await cluster.transfer_leadership("S", to="n2", via="n1")
         number = await capture(js)
         await cluster.transfer_leadership("S", to="n3", via="n1")

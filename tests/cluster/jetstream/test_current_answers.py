@@ -24,6 +24,7 @@ READS = {
     "STREAM.NAMES": {},
     "INFO": {},
 }
+FOR_THE_META_LEADER = ("STREAM.LIST", "STREAM.NAMES", "INFO")
 
 
 @simulated
@@ -55,7 +56,9 @@ async def test_deposed_leader_answers_no_read():
                 assert is_led_by(cluster, "n1"), "n1 has stepped down too early for this test"
                 is_deposed.set()
                 direct = await try_direct_get(near, "S.S.key", within_s=10)
-    assert answers == dict.fromkeys(READS, ErrorCode.UNAVAILABLE)
+    for name, answer in answers.items():
+        # A request for a meta leader on the other side of the cut is lost.
+        assert answer == ErrorCode.UNAVAILABLE or (answer is None and name in FOR_THE_META_LEADER), name
     assert b"503 No Leader" in direct.header
 
 

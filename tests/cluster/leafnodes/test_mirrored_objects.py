@@ -1,16 +1,14 @@
-"""The official client lists and reads objects from a site's mirror of an object store."""
+"""The official client lists and reads objects from a leafnode's mirror of an object store."""
 
 import asyncio
 
 import nats
 import trio
 
-from tests.kit.edge_hub import EdgeHub
+from tests.cluster.leafnodes.test_sources_of_sites import listener, site_config
 from tests.kit.jetstream import jetstream_client
+from tests.kit.ports import free_ports
 
-TEMPLATE = (
-    'streams { OBJ_files { mirror { name: OBJ_files }, hub { subjects: ["$O.files.>"], allow_rollup_hdrs: true } } }'
-)
 FIRMWARE = bytes(range(256)) * 1200
 
 
@@ -21,20 +19,23 @@ async def use_objects(server, use):
         async with await nats.connect(f"nats://127.0.0.1:{server.client_port}") as connection:
             return await use(await connection.jetstream().object_store("files"))
 
-    return await trio.to_thread.run_sync(asyncio.run, run())
+    return await trio.to_thread.run_sync(asyncio.run, asyncio.wait_for(run(), 30))
 
 
 async def read_objects(store):
     return {info.name: (await store.get(info.name)).data for info in await store.list(ignore_deletes=True)}
 
 
-async def test_objects_are_listed_and_read_at_a_site(fleet):
-    hub = await EdgeHub(fleet, edge=TEMPLATE).wait_ready()
-    site = await hub.enrol("shop")
-    async with jetstream_client(fleet["n1"]) as center, jetstream_client(site) as shop:
-        await center.wait_for_stream_interest("$O.files.C.any")
-        await use_objects(fleet["n1"], lambda store: store.put("firmware", FIRMWARE))
+async def test_objects_are_listed_and_read_at_a_leafnode(fleet):
+    (port,) = free_ports(1)
+    fleet.start("hub", fleet.jetstream("hub", "domain: hub") + listener(port))
+    fleet.start("shop", site_config(fleet, port))
+    async with jetstream_client(fleet["hub"]) as center, jetstream_client(fleet["shop"]) as shop:
+        await center.create_stream("OBJ_files", subjects=["$O.files.>"], allow_rollup_hdrs=True)
+        await use_objects(fleet["hub"], lambda store: store.put("firmware", FIRMWARE))
+        mirror = {"name": "OBJ_files", "external": {"api": "$JS.hub.API"}}
+        await shop.api("STREAM.CREATE.OBJ_files", name="OBJ_files", mirror=mirror)
         await shop.wait_for_messages("OBJ_files", (await center.state("OBJ_files"))["messages"])
-        assert await use_objects(site, read_objects) == {"firmware": FIRMWARE}
+        assert await use_objects(fleet["shop"], read_objects) == {"firmware": FIRMWARE}
         assert (await shop.api("STREAM.NAMES", subject="$O.files.M.>"))["streams"] == ["OBJ_files"]
         assert not (await shop.api("STREAM.NAMES", subject="$O.other.M.>"))["streams"]

@@ -7,6 +7,7 @@ from tests.kit.console import until_problem
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.ports import free_ports
+from tests.kit.superclusters import read_until_pong
 
 SMALL, LARGE = "max_payload: 4000\n", b"x" * 5000
 
@@ -56,8 +57,8 @@ async def test_hub_skips_an_event_above_its_limit_and_gets_the_next(fleet):
 
         async def has_arrived():
             await shop.client.send(b"PUB live %d\r\n%b\r\nPUB live 5\r\nsmall\r\n" % (len(LARGE), LARGE))
-            return [line for line in await center.client.read_until_pong() if line.startswith(b"MSG")]
+            return [line for line in await read_until_pong(center.client) if line.startswith(b"MSG")]
 
-        assert set(await eventually(has_arrived)) == {b"MSG live live 5"}
+        assert set(await eventually(has_arrived)) == {b"MSG live live 5\r\nsmall\r\n"}
     await eventually(lambda: "has 5000 bytes, and a link has a max_payload of 4000" in fleet["hub"].log_text())
     assert "Leafnode connection closed" not in fleet["hub"].log_text()
