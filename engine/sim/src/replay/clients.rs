@@ -325,6 +325,14 @@ impl Clients {
         let first = moment.draw_seq(&mut self.rng);
         let (remove, sources) = (json!([{"first": first, "last": first + 2}]), json!([{"source": 0, "seq": first}]));
         self.command(json!({"end_batch": {"remove": remove, "sources": sources}}));
+        if first % 4 == 0 {
+            let letter = json!({
+                "id": seq, "target": "ABSENT", "seq": first, "consumer": "RESTORED", "deliveries": 2,
+                "reason": "terminated", "detail": "", "subject": b"a", "time_ns": moment.now_ns,
+                "has_copy": first % 8 == 0, "headers": b"", "payload": b"letter",
+            });
+            self.command(json!({"end_batch": {"dead_letters": [letter]}}));
+        }
         if self.rng.percent(80) {
             self.command(json!({"end_batch": {}}));
         }
@@ -352,7 +360,11 @@ impl Clients {
             4 => json!({"consumer": {"name": name}}),
             5 => json!({"consumers": {}}),
             6 => json!({"consumer_definitions": {"after": "", "limit": 2}}),
-            7 => json!({"consumer_states": {}}),
+            7 if seq % 2 == 0 => json!({"consumer_states": {}}),
+            7 => {
+                self.query(json!({"capture": {"id": 1, "with_consumers": true}}));
+                json!({"captured_consumers": {"capture": 1, "limit": 2}})
+            }
             8 => json!({"sequences": {"first": 0, "last": seq, "limit": 50}}),
             9 => json!({"sources": {}}),
             kind => {
@@ -362,6 +374,10 @@ impl Clients {
                 return self.send(InboundKind::DirectGet, request);
             }
         };
+        self.query(query);
+    }
+
+    fn query(&mut self, query: Value) {
         self.outcome.drawn.add_fields("query", &query);
         self.inputs.push_back(Input::Query(serde_json::from_value(query).expect("the query is well-formed")));
     }

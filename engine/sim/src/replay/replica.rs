@@ -153,6 +153,10 @@ impl Replica {
             }
             Input::Message(kind, request) => stream.handle_inbound(kind, request.message(), now_ns, out),
             Input::Command { command, request_id } => stream.submit_command(command, request_id, now_ns, out),
+            Input::Query(query @ Query::CapturedConsumers { capture, .. }) => {
+                drop(stream.query(query, now_ns));
+                stream.release_capture(capture);
+            }
             // The message or the consumer may not exist.
             Input::Query(query) => drop(stream.query(query, now_ns)),
             Input::Restore(archive) => _ = stream.restore_messages(&archive, out),
