@@ -64,6 +64,7 @@ USED_DURING_LOAD = {
     "SiteStream.site": "as above",
     "SiteStream.hub": "as above",
     "SiteStream.origin": "as above",
+    "SiteStream.unsent": "as above",
     "AccountClaims.issued_s": "acts on monitoring alone: when the expiry becomes a problem",
     "Options.tls_from_flags": "refuses a reload",
 }

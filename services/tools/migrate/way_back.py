@@ -81,8 +81,9 @@ class WayBack:
         """An original keeps its layout. The options are those of the way there, and may not fit its server."""
         if original is not None:
             return {"num_replicas": original.config["num_replicas"], "placement": original.config.get("placement")}
-        layout: JsonObject = {"num_replicas": stream.config["num_replicas"], "placement": stream.config.get("placement")}
-        layout = {"placement": None} | self._settings.adapt(layout)
+        own = {"num_replicas": stream.config["num_replicas"], "placement": stream.config.get("placement")}
+        layout: JsonObject = {"placement": None}
+        layout |= self._settings.adapt(own)
         if not self._original.client.info.cluster:
             layout["num_replicas"] = 1
         return layout

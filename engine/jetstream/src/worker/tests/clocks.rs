@@ -190,6 +190,7 @@ fn reboot_with_a_wrong_clock_that_is_corrected_removes_nothing() {
         cluster.publish(1, b"");
         cluster.publish_with("Nats-TTL: 10h");
         cluster.reboot(3600 * SECOND, ahead_ns, &placement);
+        cluster.worker(1).submit(Operation::SetFormat { version: 13 }, 0);
         cluster.publish_with("Nats-TTL: 30m");
         cluster.skip(POSTPONEMENT_NS - 5 * SECOND);
         assert!(cluster.clock_problem(1).contains("the last time that the node knew"));

@@ -124,7 +124,7 @@ fn rebuilding_replica_does_not_answer() {
 
 #[test]
 fn damaged_follower_does_not_answer() {
-    let mut cluster = Cluster::readable(CONFIG);
+    let mut cluster = Cluster::readable(r#"{"name":"S","metadata":{"natsfleet.stale_reads":"allow"}}"#);
     let follower = cluster.leader(GROUP) % 3 + 1;
     cluster.member(follower).is_partitioned = true;
     cluster.worker(follower).replicas.damaged.insert(GROUP);

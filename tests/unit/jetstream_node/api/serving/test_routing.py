@@ -53,8 +53,9 @@ async def test_request_is_left_to_others_if_the_stream_moves_before_it_is_served
     )
     leaders.update(1, LOCAL, term=4)
     stream = Mock(group=1, assignment=machine.by_group[1])
+    registry = Mock(by_group={}, find_account={}.get)
     reconciler = Reconciler(
-        machine, Mock(by_group={}), Mock(), lifecycle=Mock(), claims=Mock(), swaps=Mock(), leaders=leaders, log=Mock()
+        machine, registry, Mock(), lifecycle=Mock(), claims=Mock(), swaps=Mock(), leaders=leaders, log=Mock()
     )
     router = RequestRouter(Mock(), leaders, reconciler, Mock(conflict=""))
     router.on_caught_up()
