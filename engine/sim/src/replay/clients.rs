@@ -325,11 +325,11 @@ impl Clients {
         let first = moment.draw_seq(&mut self.rng);
         let (remove, sources) = (json!([{"first": first, "last": first + 2}]), json!([{"source": 0, "seq": first}]));
         self.command(json!({"end_batch": {"remove": remove, "sources": sources}}));
-        if first % 4 == 0 {
+        if first.is_multiple_of(4) {
             let letter = json!({
                 "id": seq, "target": "ABSENT", "seq": first, "consumer": "RESTORED", "deliveries": 2,
                 "reason": "terminated", "detail": "", "subject": b"a", "time_ns": moment.now_ns,
-                "has_copy": first % 8 == 0, "headers": b"", "payload": b"letter",
+                "has_copy": first.is_multiple_of(8), "headers": b"", "payload": b"letter",
             });
             self.command(json!({"end_batch": {"dead_letters": [letter]}}));
         }
@@ -360,7 +360,7 @@ impl Clients {
             4 => json!({"consumer": {"name": name}}),
             5 => json!({"consumers": {}}),
             6 => json!({"consumer_definitions": {"after": "", "limit": 2}}),
-            7 if seq % 2 == 0 => json!({"consumer_states": {}}),
+            7 if seq.is_multiple_of(2) => json!({"consumer_states": {}}),
             7 => {
                 self.query(json!({"capture": {"id": 1, "with_consumers": true}}));
                 json!({"captured_consumers": {"capture": 1, "limit": 2}})
