@@ -272,7 +272,7 @@ impl Consumer {
             return true;
         }
         let uses_pin = self.config.priority_policy == PriorityPolicy::PinnedClient;
-        let is_new_pin = uses_pin && self.pin(&mut request, ctx);
+        let is_new_pin = uses_pin && self.pin(&mut request, seq, ctx);
         let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);
         let size = if has_max_bytes { self.delivery_size(seq, is_redelivery, ctx.store) } else { Ok(0) };
         let Ok(size) = size.map(|size| size as i64) else {

@@ -375,6 +375,7 @@ impl Consumer {
     /// A delivery had no receiver: its pull request is dropped, and the message goes to the next one.
     pub(crate) fn handle_undelivered(&mut self, delivered: DeliveryRef, now_ns: i64) {
         self.leader.waiting.list.retain(|request| request.number != delivered.request);
+        self.drop_unannounced_pin(delivered.request, delivered.seq);
         if self.config.is_push() {
             self.leader.wake_ns = now_ns + NO_INTEREST_BACKOFF_NS;
         }

@@ -26,6 +26,9 @@ pub(super) struct Pin {
     pub(super) since_ns: i64,
     /// When the pin expires unless the client pulls again.
     until_ns: i64,
+    /// The numbers of the pull request and of the message that have told the client the ID. Only that leader knows them.
+    #[serde(skip)]
+    announced_by: Option<(u32, u64)>,
 }
 
 impl Pin {
@@ -96,18 +99,34 @@ impl Consumer {
         pin.id == request.pin
     }
 
-    /// Pins the client about to receive a message, if none is pinned and it named a group. Returns whether it did.
-    pub(super) fn pin<B: BlockStorage>(&mut self, request: &mut PullRequest, ctx: &mut ConsumerContext<'_, B>) -> bool {
+    /// Pins the client about to receive `seq`, if none is pinned and it named a group. Returns whether it did.
+    pub(super) fn pin<B: BlockStorage>(
+        &mut self,
+        request: &mut PullRequest,
+        seq: u64,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) -> bool {
         if self.leader.pin.is_some() || request.group.is_empty() {
             return false;
         }
         request.pin = random_id(ctx.rng, 22).into();
         let until_ns = ctx.now_ns.saturating_add(self.config.priority_timeout);
-        let pin = Pin { group: request.group.clone(), id: request.pin.clone(), since_ns: ctx.now_ns, until_ns };
+        let pin = Pin {
+            group: request.group.clone(),
+            id: request.pin.clone(),
+            since_ns: ctx.now_ns,
+            until_ns,
+            announced_by: Some((request.number, seq)),
+        };
         let (group, pinned_id) = (pin.group.to_string(), pin.id.to_string());
         ctx.out.events.push(Notification { group, pinned_id, ..NotificationKind::Pinned.of(&self.name) });
         self.leader.pin = Some(pin);
         true
+    }
+
+    /// Removes a pin whose first delivery has reached nobody. It would keep the other clients waiting until it expires.
+    pub(super) fn drop_unannounced_pin(&mut self, request: u32, seq: u64) {
+        self.leader.pin.take_if(|pin| pin.announced_by == Some((request, seq)));
     }
 
     /// Continues the previous leader's pin, which comes in a note or as a pull request without a reply subject.
