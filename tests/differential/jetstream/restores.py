@@ -285,6 +285,9 @@ def check(seed: int, original: Target, other: Target, counts: Counter) -> None:
             # An origin removes a copied message on a timer, which decides where a new consumer starts.
             for driver in drivers if isinstance(operation, ReadAll | Consumer) else ():
                 driver.wait_for_source_acks()
+            if isinstance(operation, ReadAll):
+                # A removal can come between the two observations. Both read the same sequences, and are then compared.
+                second.state = first.state
             operations.append(operation)
             history.steps.append(Step(operation, before=first.state))
             difference = pair.take_step(drivers, step, history, PATIENCE)
