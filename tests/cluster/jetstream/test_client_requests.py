@@ -70,6 +70,20 @@ async def test_pinned_client_stays_pinned_through_a_step_down(shared_cluster):
         assert (await js.next_delivery()).payload == b"order 2"
 
 
+async def test_client_that_has_just_left_is_not_pinned(fleet):
+    fleet.start("n1", fleet.jetstream("n1"))
+    async with jetstream_client(fleet["n1"]) as js:
+        await js.create_stream("S")
+        await js.create_consumer("S", "C", priority_groups=["g"], priority_policy="pinned_client")
+        pull_request = {"batch": 1, "group": "g", "expires": MINUTE_NS}
+        body = json.dumps(pull_request).encode()
+        pull = b"PUB $JS.API.CONSUMER.MSG.NEXT.S.C gone %d\r\n%b\r\n" % (len(body), body)
+        await js.client.send(b"SUB gone left\r\n" + pull + b"UNSUB left\r\n")
+        await js.publish("S.a", b"job")
+        await js.pull("S", "C", pull_request)
+        assert (await js.next_delivery()).payload == b"job"
+
+
 async def test_direct_gets_are_answered_while_a_stream_moves_and_scales(shared_cluster):
     config = {"name": "S", "subjects": ["S.>"], "allow_direct": True}
     await shared_cluster.seed("S", allow_direct=True)

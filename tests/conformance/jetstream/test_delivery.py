@@ -237,18 +237,6 @@ async def test_pinned_client_is_served_until_unpinned(js: JetStreamClient, other
     assert (await other.next_delivery()).payload == b"3"
 
 
-async def test_client_that_has_just_left_is_not_pinned(js: JetStreamClient, other: JetStreamClient) -> None:
-    await js.create_stream("LEFT")
-    await js.create_consumer("LEFT", "C", priority_policy="pinned_client", priority_groups=["g"])
-    pull_request = {"batch": 1, "group": "g", "expires": 30 * SECOND_NS}
-    body = json.dumps(pull_request).encode()
-    pull = b"PUB $JS.API.CONSUMER.MSG.NEXT.LEFT.C gone %d\r\n%b\r\n" % (len(body), body)
-    await js.client.send(b"SUB gone left\r\n" + pull + b"UNSUB left\r\n")
-    await js.publish("LEFT.a", b"job")
-    await other.pull("LEFT", "C", pull_request)
-    assert (await other.next_delivery()).payload == b"job"
-
-
 async def test_direct_get_batch(js: JetStreamClient) -> None:
     await js.create_stream("READ", allow_direct=True)
     for number in range(1, 7):
