@@ -281,10 +281,12 @@ async def test_solicited_leafnode_events_have_no_name(server_kind: ServerKind) -
                 return leafs[0]["id"] if leafs else 0
 
             await eventually(is_joined, within_s=15)
-            async with system_client(server) as system:
+            # nats-server sends the count and the disconnect in either order, so each has its own reader.
+            async with system_client(server) as system, system_client(server) as counts:
                 await system.subscribe("$SYS.ACCOUNT.APP.>")
+                await counts.subscribe("$SYS.ACCOUNT.APP.>")
                 await hub_client.request("$SYS.REQ.SERVER.ID.KICK", b'{"cid":%d}' % await is_joined())
-                conns_event = (await system.next_message("CONNS")).json()
+                conns_event = (await counts.next_message("CONNS")).json()
                 assert (conns_event["leafnodes"], conns_event["total_conns"]) == (0, 0)
                 gone = parse_disconnect(await system.next_message("DISCONNECT"))["client"]
                 assert [key for key in gone if key != "rtt"] == [
