@@ -3,7 +3,7 @@
 use crate::engine::Engine;
 use crate::protocol::hold::{DestinationHash, HoldTarget};
 use crate::protocol::server::RoutedMessage;
-use crate::protocol::{ConnKind, Message};
+use crate::protocol::{lists_queue, ConnKind, Message};
 use crate::routing::ack_subject;
 use crate::routing::holds::{ConsumerAddress, HoldNotice, SubscriptionChange};
 use crate::subjects::reserved::is_delivery;
@@ -26,16 +26,36 @@ impl Engine {
         self.send_hold_notices(now_ns);
     }
 
-    /// Returns a response to an imported request that has reached nobody, if it is a consumer's delivery. The consumer's
-    /// own router sees only this router's interest in all such responses, and cannot tell that the client is away.
+    /// Returns a delivery from another server that no subscriber here may receive. If the subject has a subscriber
+    /// elsewhere, that one has got the message, and would get it again after each return.
     #[cold]
-    pub(super) fn return_delivery(&mut self, response: &Message<'_>) {
-        if !is_delivery(response.reply) {
+    pub(super) fn return_withheld(&mut self, delivery: &Message<'_>, match_id: u32) {
+        // The consumer's own router reports every delivery without a receiver.
+        if !delivery.from_kind.is_server() || delivery.from_kind == ConnKind::JetStream {
             return;
         }
-        if let Some(HoldTarget { subject, seq }) = HoldTarget::from_ack_subject(ack_subject(response.reply)) {
-            let to = ConsumerAddress { account: response.account, subject, is_local: false };
-            self.holds.return_delivery(to, DestinationHash::of(response.subject), seq);
+        let Some(matched) = self.accounts.get(delivery.account).and_then(|account| account.match_cache.get(match_id))
+        else {
+            return;
+        };
+        let is_served_elsewhere = |name: &[u8]| delivery.queue_filter.is_some_and(|names| !lists_queue(names, name));
+        let has_other_group = matched.queues.iter().any(|queue| is_served_elsewhere(&queue.name));
+        let has_other_server = matched.peers.iter().any(|peer| peer.plain);
+        if !has_other_group && !has_other_server {
+            self.return_delivery(delivery);
+        }
+    }
+
+    /// Returns a message that has reached nobody, if it is a consumer's delivery. The consumer's own router sees only
+    /// this router's interest, and cannot tell that the client of an imported request is away, or what it may receive.
+    #[cold]
+    pub(super) fn return_delivery(&mut self, message: &Message<'_>) {
+        if !is_delivery(message.reply) {
+            return;
+        }
+        if let Some(HoldTarget { subject, seq }) = HoldTarget::from_ack_subject(ack_subject(message.reply)) {
+            let to = ConsumerAddress { account: message.account, subject, is_local: false };
+            self.holds.return_delivery(to, DestinationHash::of(message.subject), seq);
         }
     }
 

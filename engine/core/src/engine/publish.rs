@@ -299,6 +299,9 @@ impl Engine {
                 .fan_out(local, message, matched, rng);
         let has_services = !matched.services.is_empty();
         self.count_fan_out(message, &sent);
+        if sent.is_withheld && sent.receivers == 0 {
+            self.return_withheld(local, match_id);
+        }
         (sent.receivers, has_services)
     }
 

@@ -63,8 +63,8 @@ pub enum HoldMessage {
         /// The delivery's stream sequence.
         seq: u64,
     },
-    /// The delivery reached nobody, because the client of an imported pull request is away. The consumer takes it back,
-    /// and holds the destination for a moment.
+    /// The delivery reached nobody, because the client of an imported pull request is away or its only subscriber may not
+    /// receive it. The consumer takes it back, and holds the destination for a moment.
     Return {
         /// The subject under which the delivery reached the router.
         destination: DestinationHash,

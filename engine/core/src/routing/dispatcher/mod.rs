@@ -237,17 +237,21 @@ impl<'a> Dispatcher<'a> {
         }
         let Some((sub, exhausted)) = self.subs.for_delivery(target.sub) else { return false };
         if sub.filtered && is_denied(conn, sub, delivered_subject(matched, target, sub)) {
+            self.outcome.is_withheld |= !is_observer(&sub.subject);
             return self.skip(message, matched, target, annotated::SUBSCRIPTION_DENIES);
         }
         let delivery = ConsumerDelivery::from_message(message);
         if let Some((delivery, check)) = delivery.as_ref().zip(self.check.as_deref_mut()) {
             if check.is_restricted && !conn.read_scope().allows(delivery.subject) {
                 check.denied_subs.push(target.sub);
+                // Any other subscription is revoked, which returns its deliveries.
+                self.outcome.is_withheld |= sub.subject.ends_with(b">") && !is_observer(&sub.subject);
                 return false;
             }
         }
         let filters = sub.filtered || conn.filters_deliveries;
         if filters && delivery.as_ref().is_some_and(|delivery| is_denied(conn, sub, delivery.subject)) {
+            self.outcome.is_withheld |= !is_observer(&sub.subject);
             return false;
         }
         if sub.max != 0 && sub.delivered >= sub.max {
@@ -501,6 +505,8 @@ pub(crate) struct FanOut {
     pub receivers: u64,
     /// The message went to a backlogged stream or role link.
     pub throttled: bool,
+    /// Permissions have kept the message from a subscriber that is no mere observer.
+    pub is_withheld: bool,
     pub out_msgs: u64,
     pub out_bytes: u64,
     pub routed_msgs: u64,
