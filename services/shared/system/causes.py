@@ -126,13 +126,15 @@ _ERROR_CODES: Final[Mapping[Cause, tuple[ErrorCode, ...]]] = {
 }
 BEING_PURGED: Final = "the account is being purged"
 """Part of the description of an error that has the code for a missing leader."""
+_SUBJECT_IS_FULL: Final = "maximum messages per subject exceeded"
+"""Clients use `discard_new_per_subject` as a lock. The refusal of a stream that keeps unsent messages has a longer text."""
 _ERROR_CAUSES: Final[Mapping[int, Cause]] = {code: cause for cause, codes in _ERROR_CODES.items() for code in codes}
 
 
 def find_error_cause(err_code: int, description: str) -> Cause:
     """Return the cause of a JetStream error. Most errors are a client's own mistake, or an answer that it expects."""
-    if err_code == ErrorCode.STORE_FAILED and description.startswith("maximum messages per subject"):
-        return "client_error"  # clients use that limit as a lock
+    if err_code == ErrorCode.STORE_FAILED and description == _SUBJECT_IS_FULL:
+        return "client_error"
     if err_code == ErrorCode.STORE_FAILED and description.startswith(("maximum ", "message too large")):
         return "stream_full" if description.startswith("maximum ") else "message_too_large"
     if err_code == ErrorCode.UNAVAILABLE and BEING_PURGED in description:

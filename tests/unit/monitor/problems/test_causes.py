@@ -41,6 +41,13 @@ def test_each_api_error_is_classified():
     assert unreported == OWN_MISTAKES
 
 
+def test_full_subject_is_a_problem_only_if_unsent_messages_fill_it():
+    lock = "maximum messages per subject exceeded"
+    unsent = f"{lock}: the stream keeps its messages until its copy EVENTS_shop has stored them"
+    assert find_error_cause(ErrorCode.STORE_FAILED, lock) == "client_error"
+    assert find_error_cause(ErrorCode.STORE_FAILED, unsent) == "stream_full"
+
+
 def test_each_close_reason_is_classified():
     """Failed logins and internal errors have counts of their own."""
     unreported = {reason.name for reason in CloseReason if CLOSE_CAUSES.get(reason) not in (*RULES, "login")}
