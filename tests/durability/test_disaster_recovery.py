@@ -102,8 +102,11 @@ async def test_last_node_resumes_only_after_rescue(fleet):
         return error == "JetStream stream 'APP > ORDERS' is not current: it has no leader"
 
     await eventually(names_the_stream, within_s=RECOVERY_S)
+    async with cluster.client(user="sys") as system:
+        for name in ("n2", "n3"):
+            assert "'APP > ORDERS'" in await system.expect_api_error("SERVER.REMOVE", 10075, peer=name)
     for name in ("n2", "n3"):
-        await run_procedure("Remove a dead node", cluster, DEAD_NODE=name)
+        assert '"success":true' in await run_procedure("Remove a dead node", cluster, DEAD_NODE=name)
     await cluster.check_serving()
     await cluster.wait_healthy()
     for name in ("n2", "n3"):

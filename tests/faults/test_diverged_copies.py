@@ -99,7 +99,7 @@ async def test_majority_that_returns_after_a_rescue_is_quarantined(tmp_path: Pat
             await cluster.kill(*lost)
         await operate(cluster, "META.RESCUE", via="n1", quorum_needed=1)
         for name in lost:
-            await operate(cluster, "SERVER.REMOVE", via="n1", peer=name)
+            await operate(cluster, "SERVER.REMOVE", via="n1", peer=name, force=True)
         await publish(cluster, "kept", via="n1")
         networks.heal()
         if kept_running:

@@ -94,7 +94,7 @@ class Faults:
         with self.affect(f"the processes of {node.name}"):
             self._waivers.on_wipe(node.name)
             via = next(name for name in self._cluster.servers if name != node.name)
-            await self._cluster.change(via, "SERVER.REMOVE", {"peer": node.name}, user="sys")
+            await self._cluster.change(via, "SERVER.REMOVE", {"peer": node.name, "force": True}, user="sys")
             await last(seconds)
             await node.stop()
             node.start()

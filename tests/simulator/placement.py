@@ -40,7 +40,7 @@ class Placement:
         if self._waivers.has_damaged or stream == BACKUP:
             raise LeftOutError("the stream could resume from a replica that lacks old messages")
         self._waivers.on_replicas_given_up(stream)
-        await self._cluster.change(via.name, f"STREAM.PEER.REMOVE.{stream.name}", {"peer": peer.name})
+        await self._cluster.change(via.name, f"STREAM.PEER.REMOVE.{stream.name}", {"peer": peer.name, "force": True})
 
     @action
     async def monitor(self, via: Node) -> None:

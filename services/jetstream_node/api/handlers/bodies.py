@@ -182,6 +182,8 @@ class RemovePeer(Struct, frozen=True):
     go_type = "JSApiStreamRemovePeerRequest"
 
     peer: str = ""
+    force: bool = False
+    """A removal may give up the messages that only nodes that are down have. nats-server lacks this field."""
 
 
 class RemoveServer(Struct, frozen=True):
@@ -191,6 +193,8 @@ class RemoveServer(Struct, frozen=True):
 
     peer: str = ""
     peer_id: str = ""
+    force: bool = False
+    """As in `RemovePeer`."""
 
 
 class MoveStream(Struct, frozen=True):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
@@ -24,6 +26,8 @@ from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
+
+T = TypeVar("T", bodies.RemovePeer, bodies.RemoveServer)
 
 
 class ClusterHandlers:
@@ -85,7 +89,8 @@ class ClusterHandlers:
         """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
         await self._mover.measure()
         async with self._assigner.lock.hold():
-            node_id, stream = self._parse_host(request), request.stream()
+            params = self._decode_required(request, bodies.RemovePeer)
+            node_id, stream = self._find_host(request, params), request.stream()
             await self._mover.evacuate_peer(request.account, stream, node_id, now=request.now)
         await self._mover.wait_until_reported(stream)
         return Success()
@@ -94,15 +99,18 @@ class ClusterHandlers:
         """Like `evacuate_peer`, but a stream without a quorum resumes without the peer if that is down."""
         await self._mover.measure()
         async with self._assigner.lock.hold():
-            node_id, stream = self._parse_host(request), request.stream()
-            await self._mover.remove_peer(request.account, stream, node_id, now=request.now)
+            params = self._decode_required(request, bodies.RemovePeer)
+            node_id, stream = self._find_host(request, params), request.stream()
+            await self._mover.remove_peer(request.account, stream, node_id, now=request.now, force=params.force)
         await self._mover.wait_until_reported(stream)
         return Success()
 
-    def _parse_host(self, request: Request) -> int:
+    def _decode_required(self, request: Request, kind: type[T]) -> T:
         if not request.body:
             raise ApiError(ErrorCode.BAD_REQUEST)
-        params = decode(request.body, bodies.RemovePeer, strict=self._settings.options.strict)
+        return decode(request.body, kind, strict=self._settings.options.strict)
+
+    def _find_host(self, request: Request, params: bodies.RemovePeer) -> int:
         if (node_id := self._find_node_id(params.peer)) not in request.stream().assignment.hosts:
             raise ApiError(ErrorCode.PEER_NOT_MEMBER)
         return node_id
@@ -152,9 +160,7 @@ class ClusterHandlers:
 
     async def replace_consumer_peer(self, request: Request) -> Success:
         """Reject a valid request for lack of a replacement: every peer of a stream holds its consumers."""
-        if not request.body:
-            raise ApiError(ErrorCode.BAD_REQUEST)
-        params = decode(request.body, bodies.RemovePeer, strict=self._settings.options.strict)
+        params = self._decode_required(request, bodies.RemovePeer)
         if not params.peer:
             raise ApiError(ErrorCode.BAD_REQUEST)
         stream, _ = request.consumer()
@@ -164,21 +170,22 @@ class ClusterHandlers:
 
     async def remove_server(self, request: Request) -> Success:
         """Remove a node from the meta group and reassign its streams where possible."""
+        params = self._decode_required(request, bodies.RemoveServer)
+        if not params.force:
+            await self._remover.check_immediate_removal(self._find_server(params))
         async with self._assigner.lock.hold():
-            node_id = self._parse_server(request)
+            node_id = self._find_server(params)
             await self._remover.commit_removal(node_id)
         await self._mover.replace_removed(node_id, now=request.now)
         return Success()
 
     async def evacuate_server(self, request: Request) -> Success:
         """Move a node's streams to other nodes, leaving it in the meta group."""
-        await self._mover.evacuate(self._parse_server(request), now=request.now)
+        params = self._decode_required(request, bodies.RemoveServer)
+        await self._mover.evacuate(self._find_server(params), now=request.now)
         return Success()
 
-    def _parse_server(self, request: Request) -> int:
-        if not request.body:
-            raise ApiError(ErrorCode.BAD_REQUEST)
-        params = decode(request.body, bodies.RemoveServer, strict=self._settings.options.strict)
+    def _find_server(self, params: bodies.RemoveServer) -> int:
         node_id = self._find_node_id(params.peer_id or params.peer)
         if not node_id:
             raise ApiError(ErrorCode.SERVER_NOT_MEMBER)

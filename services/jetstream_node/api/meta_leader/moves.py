@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
+from services.jetstream_node.api.meta_leader.last_copies import list_unvouched
 from services.jetstream_node.api.meta_leader.move_commits import MoveCommitter
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
@@ -93,17 +94,31 @@ class StreamMover:
         if config.num_replicas > stream.config.num_replicas or not any(map(is_online, assignment.hosts)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
         peers = tuple(filter(is_online, self._selector.place(stream, config)))
-        return await self._plan_rescue(stream, peers, [host for host in assignment.hosts if not is_online(host)])
+        offline = [host for host in assignment.hosts if not is_online(host)]
+        return await self._plan_rescue(stream, peers, offline, force=False)
 
-    async def _plan_rescue(self, stream: Stream, peers: tuple[int, ...], offline: Sequence[int]) -> Move:
-        """Plan a move of a stream that seems to lack a quorum. If it does, it resumes without the `offline` hosts."""
+    async def _plan_rescue(
+        self, stream: Stream, peers: tuple[int, ...], offline: Sequence[int], *, force: bool
+    ) -> Move:
+        """Plan a move of a stream that seems to lack a quorum. If it does, it resumes without the `offline` hosts.
+
+        Without `force`, raise ApiError if that could lose acknowledged messages.
+        """
+        is_unvouched = not force and bool(await list_unvouched([stream.assignment], self._rpc))
         # A meta leader that has just started does not know yet which nodes are online.
         has_leader, is_online = await self._rpc.has_leader(stream.group), self._nodes.is_online
-        # A node may have returned during that call, and may have the only copy.
+        # A node may have returned during those calls, and may have the only copy.
         if has_leader or all(self._list_quorums(stream)):
             return Move(peers)
         if not any(map(is_online, stream.assignment.settled_peers)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
+        if is_unvouched:
+            down = sorted(self._nodes.name_of(host) for host in stream.assignment.hosts if not is_online(host))
+            raise ApiError(
+                ErrorCode.STREAM_OFFLINE,
+                f"the stream may have messages only on nodes that are down ({', '.join(down)}). Start those nodes, or "
+                'give up those messages with "force": true in STREAM.PEER.REMOVE or with `natsfleet admin remove --force`',
+            )
         return Move(peers, abandoned=tuple(host for host in offline if not is_online(host)))
 
     def _list_quorums(self, stream: Stream) -> list[bool]:
@@ -134,14 +149,14 @@ class StreamMover:
             raise ApiError(ErrorCode.STREAM_OFFLINE)
         await self._commits.commit(account, stream, Move(self._selector.replace_peer(stream, node_id)), now)
 
-    async def remove_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
+    async def remove_peer(self, account: Account, stream: Stream, node_id: int, *, now: str, force: bool) -> None:
         """Like `evacuate_peer`, but a stream without a quorum stops waiting for `node_id` if that node is down."""
         if all(self._list_quorums(stream)) or self._nodes.is_online(node_id):
             await self.evacuate_peer(account, stream, node_id, now=now)
             return
         if not any(map(self._nodes.is_online, stream.assignment.hosts)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        move = await self._plan_rescue(stream, self._selector.replace_peer(stream, node_id), [node_id])
+        move = await self._plan_rescue(stream, self._selector.replace_peer(stream, node_id), [node_id], force=force)
         await self._commits.commit(account, stream, move, now)
 
     async def cancel(self, account: Account, stream: Stream, *, now: str) -> None:

@@ -9,19 +9,16 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Sequence
 
-import trio
-
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.meta_leader.last_copies import list_endangered
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.cluster.info import ClusterContext, find_move_obstacle
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.removal import (
     RemovalError,
     check_meta_quorum,
-    may_lose_messages,
     name_streams,
     select_leaving,
 )
@@ -35,6 +32,7 @@ from services.jetstream_node.streams.advisories import server_removed
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.operations import META, GroupStatus
 from services.shared.system.removal import Removal, RemovalStatus
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.plurals import counted
 from services.shared.wire.times import rfc3339
 
@@ -67,6 +65,13 @@ class NodeRemover:
         self._rpc = rpc
         self._publisher = publisher
         self._context = context
+
+    async def check_immediate_removal(self, node_id: int) -> None:
+        """Raise ApiError if `commit_removal` could cost acknowledged messages. The caller must not hold the lock."""
+        try:
+            await self._check_last_copies({node_id}, remedy="run `natsfleet admin remove --force`")
+        except RemovalError as error:
+            raise ApiError(ErrorCode.PEER_REMAP_FAILED, str(error)) from None
 
     async def commit_removal(self, node_id: int) -> None:
         """Take a node out of the meta group, whatever it hosts. The caller holds the assigner's lock."""
@@ -151,13 +156,8 @@ class NodeRemover:
         is_online = self._nodes.is_online
         staying = {node_id: node.name for node_id, node in self._machine.nodes.items() if node_id not in members}
         check_meta_quorum(staying, is_online)
-        hosted = [each for each in self._machine.by_group.values() if not down.isdisjoint(each.hosts)]
-        if hosted and not removal.force and (lost := await self._list_endangered(hosted)):
-            absent = self._join({host for each in lost for host in each.hosts if not is_online(host)})
-            raise RemovalError(
-                f"{counted(len(lost), 'stream')} may have messages only on nodes that are down ({absent}): "
-                f"{name_streams(lost)}. Start those nodes and try again, or add --force to give up those messages"
-            )
+        if not removal.force:
+            await self._check_last_copies(down, remedy="add --force")
         for node_id in members:
             self._nodes.set_being_removed(node_id, is_being_removed=True)
         # Without a spare node, a stream is no worse off once a dead node has gone. `keep` promises all replicas.
@@ -168,26 +168,18 @@ class NodeRemover:
                 "Add or start a node, or change the replica count, the placement or the size of those streams"
             )
 
-    async def _list_endangered(self, assignments: Sequence[StreamAssignment]) -> list[StreamAssignment]:
-        """Return the streams for which no online node is known to have every acknowledged message.
-
-        A node that is online can have lost its replica, so one that does not vouch for it counts as empty.
-        """
-        intact = await self._rpc.fetch_intact_replicas([each.group for each in assignments])
-        endangered = []
-
-        async def check_leader(assignment: StreamAssignment) -> None:
-            """A leader that a quorum follows has every message, whichever nodes vote and whatever they have told."""
-            may_have_leader = bool(assignment.move_index) or has_quorum(assignment.peers, self._nodes.is_online)
-            if not may_have_leader or not await self._rpc.has_leader(assignment.group):
-                endangered.append(assignment)
-
-        async with trio.open_nursery() as nursery:
-            for assignment in assignments:
-                holders = [host for host in assignment.hosts if assignment.group in intact.get(host, ())]
-                if may_lose_messages(assignment, holders):
-                    nursery.start_soon(check_leader, assignment)
-        return endangered
+    async def _check_last_copies(self, node_ids: Collection[int], *, remedy: str) -> None:
+        """Raise RemovalError if a stream on these nodes may have messages that no online node has."""
+        is_online = self._nodes.is_online
+        hosted = [each for each in self._machine.by_group.values() if any(host in node_ids for host in each.hosts)]
+        if not hosted or not (lost := await list_endangered(hosted, self._rpc, is_online)):
+            return
+        absent = self._join({host for each in lost for host in each.hosts if not is_online(host)})
+        raise RemovalError(
+            f"{counted(len(lost), 'stream')} may have messages only on nodes that are down "
+            f"({absent or self._join(node_ids)}): {name_streams(lost)}. "
+            f"Start those nodes and try again, or {remedy} to give up those messages"
+        )
 
     async def _remove(self, node_ids: set[int], *, if_empty: bool) -> tuple[str, ...]:
         """Return the names of the nodes, or nothing if they must be empty and are not, or if one is back."""

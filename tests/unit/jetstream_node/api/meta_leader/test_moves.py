@@ -20,22 +20,26 @@ from services.shared.wire.jetstream_errors import ErrorCode
 ONE = StreamConfig(name="S", num_replicas=1)
 THREE = replace(ONE, num_replicas=3)
 SETTLED = StreamAssignment(account="A", group=1, config=THREE, created="t", peers=(1, 2, 3))
+PAIR = replace(SETTLED, config=replace(ONE, num_replicas=2), peers=(2, 3))
 GROWING = replace(SETTLED, move_index=9, previous_hosts=(1,), origin=MoveOrigin(peers=(1,), config=ONE))
 
 
-async def scale_down(assignment, *, online, returning):
+async def scale_down(assignment, *, online, returning, intact=()):
     """The `returning` nodes come online while the meta leader waits in vain for the stream's leader."""
 
     async def has_leader(group):
         online.update(returning)
         return False
 
+    async def fetch_intact_replicas(groups):
+        return dict.fromkeys(intact, frozenset(groups))
+
     mover = StreamMover(
         Mock(),
         Mock(),
         Mock(place=lambda stream, config: (3,)),
-        SimpleNamespace(is_online=online.__contains__),
-        SimpleNamespace(has_leader=has_leader),
+        SimpleNamespace(is_online=online.__contains__, name_of=str),
+        SimpleNamespace(has_leader=has_leader, fetch_intact_replicas=fetch_intact_replicas),
         SimpleNamespace(by_group={}),
     )
     return await mover.plan_update(Stream(assignment), ONE)
@@ -51,9 +55,20 @@ async def test_only_copy_is_not_given_up_while_its_node_is_down():
     assert raised.value.err_code == ErrorCode.STREAM_OFFLINE
 
 
-@pytest.mark.parametrize(("returning", "abandoned"), [((), (1, 2)), ((2,), ()), ((1, 2), ())])
+@pytest.mark.parametrize(("returning", "abandoned"), [((), (2,)), ((2,), ())])
 async def test_replicas_are_given_up_only_if_the_quorum_is_still_missing(returning, abandoned):
-    assert await scale_down(SETTLED, online={3}, returning=returning) == Move((3,), abandoned)
+    assert await scale_down(PAIR, online={3}, returning=returning, intact=[3]) == Move((3,), abandoned)
+
+
+@pytest.mark.parametrize("returning", [(2,), (1, 2)])
+async def test_stream_whose_quorum_returns_is_scaled_down_as_usual(returning):
+    assert await scale_down(SETTLED, online={3}, returning=returning, intact=[3]) == Move((3,))
+
+
+@pytest.mark.parametrize(("assignment", "intact"), [(SETTLED, [3]), (PAIR, [])])
+async def test_replicas_that_may_have_the_only_copy_of_a_message_are_not_given_up(assignment, intact):
+    with pytest.raises(ApiError, match="may have messages only on nodes that are down"):
+        await scale_down(assignment, online={3}, returning=(), intact=intact)
 
 
 async def test_measurement_that_waits_for_a_node_is_shared_and_leaves_the_lock_free(mock_clock):
