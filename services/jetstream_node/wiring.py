@@ -260,7 +260,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         context=None if settings.standalone else context,
     )
     rpc_server = RpcServer(
-        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index, swaps),
+        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index, swaps, settings.directory),
         leaders,
         meta,
         reconciler,
@@ -362,7 +362,7 @@ def build_api(core: Core) -> Api:
         ImportHandler(store, core.lifecycle, max_payload=lambda: settings.max_payload),
         ExportHandler(store, max_payload=lambda: settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
-        OfflineConsumerHandlers(core.meta, settings),
+        OfflineConsumerHandlers(core.meta, core.rpc, settings),
     )
     dispatcher = ApiDispatcher(
         (each if settings.standalone and each.needs_cluster else each.bind(handlers) for each in ENDPOINTS),

@@ -9,6 +9,7 @@ from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream_clusters import RECOVERY_S, JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import find_natsfleet
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 CRC32C_POLYNOMIAL = (0x105EC76F1).to_bytes(7, "little")
 """XORing this into any data leaves its checksum unchanged."""
@@ -56,6 +57,28 @@ async def test_secure_delete_succeeds_once_no_replica_has_the_payload(fleet, cou
     assert not files_with(fleet.folder, b"order 7")
     async with cluster.start().client() as js:
         await js.wait_for_messages("ORDERS", 19)
+
+
+@pytest.mark.parametrize("holder", ["n1", "n3"], ids=["leader", "follower"])
+@simulated
+async def test_secure_delete_fails_while_quarantine_may_have_the_payload(holder):
+    async with simulated_cluster() as cluster, cluster.client() as js:
+        for name in ("S", "OTHER"):
+            await js.create_stream_when_ready(name, num_replicas=3)
+            for _ in range(3):
+                await js.publish(f"{name}.a", f"secret of {name}".encode())
+            await cluster.wait_caught_up(name, via="n1")
+        await cluster.transfer_leadership("S", to="n1", via="n1")
+        quarantine = cluster.store(holder) / "jetstream/quarantine"
+        quarantine.mkdir()
+        (quarantine / "1-lost-1-1.blk").write_bytes(b"secret of S")
+        refusal = await js.expect_api_error("STREAM.MSG.DELETE.S", 10057, seq=1)
+        assert "the message is deleted" in refusal and f"quarantine/1-lost-1-1.blk on {holder}" in refusal
+        await js.api("STREAM.MSG.DELETE.S", seq=2, no_erase=True)
+        await js.api("STREAM.MSG.DELETE.OTHER", seq=1)
+        (quarantine / "1-lost-1-1.blk").unlink()
+        await js.api("STREAM.MSG.DELETE.S", seq=3)
+        assert (await js.state("S"))["messages"] == 0
 
 
 async def test_concurrent_secure_deletes_all_succeed(fleet):

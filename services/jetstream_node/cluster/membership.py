@@ -193,6 +193,10 @@ class Membership:
         silent_ns = time.monotonic_ns() - max(self._roster.last_seen_ns(node_id), self._started_ns)
         return silent_ns > ABSENT_AFTER_NS and not self.is_online(node_id)
 
+    def has_stopped(self, node_id: int) -> bool:
+        """Return whether a node has shut down. One that has crashed looks like one that is cut off, and still runs."""
+        return self._roster.has_announced_stop(self.cluster_of(node_id), node_id)
+
     def has_left_within(self, node_id: int, duration_ns: int) -> bool:
         """Return whether a node is unreachable, although it has announced itself that recently."""
         return not self.is_online(node_id) and time.monotonic_ns() < self._roster.last_seen_ns(node_id) + duration_ns

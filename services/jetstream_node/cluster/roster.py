@@ -66,6 +66,11 @@ class Roster:
         """Return the latest announcement of every other node, including offline ones."""
         return {node_id: announcement for node_id, (announcement, _) in self._peers.items()}
 
+    def has_announced_stop(self, cluster: str, node_id: int) -> bool:
+        """Return whether a node's own last word was that it leaves. `mark_offline` does not count."""
+        announcement, _ = self._domain.get((cluster, node_id), (None, 0))
+        return announcement is not None and announcement.is_leaving
+
     def last_seen_ns(self, node_id: int) -> int:
         """Return when a peer last announced itself, or 0."""
         return self._peers.get(node_id, (None, 0))[1]

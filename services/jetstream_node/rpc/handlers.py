@@ -19,6 +19,7 @@ from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
 from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.schema.info import StreamInfo
+from services.jetstream_node.storage.directory import find_quarantined_copy
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Registry, Stream
@@ -56,7 +57,9 @@ class RpcHandlers:
         info_builder: InfoBuilder,
         consumer_index: Callable[[Stream], ConsumerIndex],
         swaps: Swaps,
+        directory: str,
     ) -> None:
+        self._directory = directory
         self._swaps = swaps
         self._consumer_index = consumer_index
         self._registry = registry
@@ -88,6 +91,10 @@ class RpcHandlers:
                 await trio.sleep(ERASURE_POLL_S)
             return True
         return False
+
+    def find_quarantined(self, group: int) -> str:
+        """Return a quarantined path of this node that may hold a group's messages, or an empty string."""
+        return find_quarantined_copy(self._directory, group)
 
     async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
         """Execute a call for several streams that this node leads. The result omits those that were deleted."""

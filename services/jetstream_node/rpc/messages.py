@@ -72,6 +72,13 @@ class Erasure(Struct, frozen=True):
     index: int
 
 
+class QuarantinedFile(Struct, frozen=True):
+    """A path in a node's store that may hold the messages of a group, and that no secure delete changes."""
+
+    node_id: int
+    path: str
+
+
 class Usage(Struct, frozen=True):
     """The stored bytes and the consumer count of one replica."""
 
@@ -179,7 +186,8 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
     serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. That field comes with
     a call for no groups, and so do `wants_disk`, which asks for the `DiskSpace`, `intact_among`, which asks for the
-    `IntactReplicas`, `erasure`, which `hosts` answer with whether they have finished it, and `restore`.
+    `IntactReplicas`, `erasure`, which `hosts` answer with whether they have finished it, `quarantine_of`, which asks for
+    a `QuarantinedFile` of that group, and `restore`.
 
     With `accepts_busy`, a leader says each second that it is still working.
     """
@@ -192,6 +200,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     wants_disk: bool = False
     intact_among: list[int] | None = None
     erasure: Erasure | None = None
+    quarantine_of: int | None = None
     restore: RestoreNotice | None = None
     accepts_busy: bool = False
     meta_index: int = field(name="at")

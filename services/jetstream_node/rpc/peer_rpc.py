@@ -17,6 +17,8 @@ from msgspec.structs import replace
 from services.jetstream_node.backup.aborted_restores import RestoreNotice
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import MetaEntry
+from services.jetstream_node.meta.removal import may_lose_messages
+from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.rpc.messages import (
     Commit,
     DiskSpace,
@@ -25,6 +27,7 @@ from services.jetstream_node.rpc.messages import (
     GetUsage,
     IntactReplicas,
     LedTotals,
+    QuarantinedFile,
     Rpc,
     RpcRequest,
     decode_responses,
@@ -34,6 +37,7 @@ from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
 from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
+from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import Requester
 from services.shared.engine.operations import META
@@ -52,6 +56,8 @@ GATHER_RETRY_DELAYS_S: Final = (0.02, 0.05, 0.13)
 ELECTION_RETRY_DELAYS_S: Final = (*GATHER_RETRY_DELAYS_S, 0.3, 0.5, 0.5, 0.5, 0.5, 0.5, 0.5)
 """These outlast an election, and end before a client's timeout of five seconds."""
 REMOVAL_TIMEOUT_S: Final = 1.0
+ROLL_CALL_S: Final = 1.5
+"""How long a deletion waits for a sign of life from the hosts. It may do so twice within a client's five seconds."""
 ERASURE_TIMEOUT_S: Final = 30.0
 """How long the response to a secure delete waits for the files."""
 BUSY_TIMEOUT_S: Final = 120.0
@@ -60,6 +66,10 @@ CONFIRM_TIMEOUT_S: Final = 0.5
 """Without a leader, the error must still reach a client that waits for five seconds."""
 
 T = TypeVar("T")
+
+
+def _list_senders(responses: Iterable[bytes]) -> set[int]:
+    return {each.sender for each in decode_responses(responses) if each.error is None}
 
 
 class PeerRpc:
@@ -222,13 +232,46 @@ class PeerRpc:
         committed = await self.call_leader(META, Commit(entry))
         await self._meta.wait_applied(committed.index, timeout_s=TIMEOUT_S)
 
-    async def wait_removed(self, group: int, hosts: Collection[int]) -> None:
-        """Wait until the reachable hosts of a deleted stream have stopped accepting messages for it."""
+    async def wait_removed(self, group: int, hosts: Collection[int]) -> set[int]:
+        """Wait until the reachable hosts of a deleted stream have removed it. Return the peers that have said so."""
         if self._file.node_id in hosts:
             await self._server.wait_removed(group)
         peers = [node_id for node_id in self._online_peers() if node_id in hosts]
         request = replace(self._envelope(), removed_group=group, hosts=peers)
-        await self._request(request, count=len(peers), timeout_s=REMOVAL_TIMEOUT_S)
+        return _list_senders(await self._request(request, count=len(peers), timeout_s=REMOVAL_TIMEOUT_S))
+
+    async def name_silent_quorum(self, stream: StreamAssignment, *, heard: Collection[int] = ()) -> str:
+        """Return the names of hosts that could serve a stream without learning of a change, or an empty string.
+
+        A host that answers has applied this node's meta entries, and one that has stopped does so before it serves.
+        """
+        if stream.restorer or is_staged(stream.config):
+            return ""
+        nodes, members = self._nodes, self._meta.machine.nodes
+        informed = {self._file.node_id, *heard}
+        informed.update(host for host in stream.hosts if host not in members or nodes.has_stopped(host))
+
+        def is_undecided(responses: Sequence[bytes]) -> bool:
+            known = informed | _list_senders(responses)
+            is_awaited = any(host not in known and nodes.is_online(host) for host in stream.hosts)
+            return is_awaited and may_lose_messages(stream, known)
+
+        if is_undecided([]):
+            request, count = replace(self._envelope(), groups=[], call=GetUsage()), len(self._online_peers())
+            responses = await self._request(request, count=count, timeout_s=ROLL_CALL_S, expect_more=is_undecided)
+            informed |= _list_senders(responses)
+        if not may_lose_messages(stream, informed):
+            return ""
+        return ", ".join(sorted(nodes.name_of(host) for host in stream.hosts if host not in informed))
+
+    async def check_reachable(self, stream: StreamAssignment) -> None:
+        """Call before deleting a stream or its consumer. Raise ApiError if hosts that are cut off could go on serving it."""
+        if silent := await self.name_silent_quorum(stream):
+            raise ApiError(
+                ErrorCode.STREAM_OFFLINE,
+                f"stream is offline: nodes that do not answer ({silent}) may still be serving it. "
+                "Try again when they are back, or remove them with `natsfleet admin remove --force`",
+            )
 
     async def wait_erased(self, erasure: Erasure) -> bool:
         """Wait until no online host of a stream has its securely deleted messages in a file. Return False on a timeout."""
@@ -236,6 +279,12 @@ class PeerRpc:
             await self._poll_erased(erasure)
             return True
         return False
+
+    async def find_quarantined(self, group: int) -> list[str]:
+        """Return the node and path of one quarantined file on each online node that may have a stream's messages."""
+        responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), quarantine_of=group))
+        reports = [self._server.find_quarantined(group), *decode_results(responses, QuarantinedFile)]
+        return sorted(f"{each.path} on {self._nodes.name_of(each.node_id)}" for each in reports if each)
 
     async def _poll_erased(self, erasure: Erasure) -> None:
         finished: set[int] = set()

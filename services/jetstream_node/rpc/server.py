@@ -16,6 +16,7 @@ from services.jetstream_node.rpc.messages import (
     DiskSpace,
     Erasure,
     IntactReplicas,
+    QuarantinedFile,
     RequestFailure,
     Rpc,
     RpcRequest,
@@ -137,6 +138,8 @@ class RpcServer:
             return self._succeed(await self.find_intact(request.intact_among))
         if request.erasure is not None and local_id in request.hosts:
             return self._succeed(await self.wait_erased(request.erasure))
+        if request.quarantine_of is not None:
+            return self._succeed(self.find_quarantined(request.quarantine_of))
         if request.restore is not None:
             self._nursery.start_soon(self._follow_restore, request.restore)
         if request.groups is not None:
@@ -156,6 +159,10 @@ class RpcServer:
 
     async def wait_erased(self, erasure: Erasure) -> bool:
         return await self._handlers.wait_erased(erasure)
+
+    def find_quarantined(self, group: int) -> QuarantinedFile | None:
+        path = self._handlers.find_quarantined(group)
+        return QuarantinedFile(self._leaders.local_id, path) if path else None
 
     async def _call(self, group: int, request: RpcRequest, data: bytes) -> RpcResponse | None:
         knows_successor = self._leaders.leader_of(group) not in (0, self._leaders.local_id)

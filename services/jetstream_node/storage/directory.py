@@ -153,3 +153,12 @@ def list_quarantined(directory: str) -> list[str]:
         path for parent in (QUARANTINE, f"log/{QUARANTINE}") for path in glob.glob(f"{parent}/*", root_dir=directory)
     )
     return sorted(os.path.join(directory, path) for path in paths if not path.endswith(".txt"))
+
+
+def find_quarantined_copy(directory: str, group: int) -> str:
+    """Return a quarantined path, relative to the store, that may hold a group's messages, or an empty string."""
+    for path in list_quarantined(directory):
+        relative = os.path.relpath(path, directory)
+        if relative.startswith((f"{QUARANTINE}/{group}-", f"log/{QUARANTINE}/")):
+            return relative
+    return ""

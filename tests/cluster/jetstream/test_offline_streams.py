@@ -43,10 +43,6 @@ async def list_recorded_names(js: JetStreamClient) -> list[str] | None:
     return response["consumers"] if response.get("error", {}).get("err_code") == ErrorCode.STREAM_OFFLINE else None
 
 
-async def has_one_consumer(js: JetStreamClient) -> bool:
-    return bool((await js.try_api("STREAM.INFO.S", within_s=1.5)).get("state", {}).get("consumer_count") == 1)
-
-
 async def test_every_request_during_a_stop_is_answered(tmp_path: Path) -> None:
     async with cluster_with_stream_on_n3(tmp_path) as cluster, cluster.client("n1") as js:
         await js.create_consumer("S", "C", filter_subject="S.none", max_waiting=100_000)
@@ -108,17 +104,19 @@ async def test_consumers_of_an_offline_stream_are_listed_and_deleted(tmp_path: P
         assert listed["error"]["err_code"] == ErrorCode.STREAM_OFFLINE
         assert (listed["total"], listed["missing"]) == (2, ["KEEP", "OLD"])
 
-        assert (await js.api("CONSUMER.DELETE.S.OLD"))["success"]
-        assert await list_recorded_names(js) == ["KEEP"]
-        await js.expect_api_error("CONSUMER.INFO.S.OLD", ErrorCode.CONSUMER_NOT_FOUND)
         await js.expect_api_error("CONSUMER.INFO.S.KEEP", ErrorCode.CONSUMER_OFFLINE)
 
         if ending == "stop":
+            assert (await js.api("CONSUMER.DELETE.S.OLD"))["success"]
+            assert await list_recorded_names(js) == ["KEEP"]
+            await js.expect_api_error("CONSUMER.INFO.S.OLD", ErrorCode.CONSUMER_NOT_FOUND)
             await cluster.start("n3")
             assert (await eventually(lambda: js.try_api("STREAM.INFO.S")))["state"]["consumer_count"] == 1
         else:
+            assert "(n3)" in await js.expect_api_error("CONSUMER.DELETE.S.OLD", ErrorCode.STREAM_OFFLINE)
             cluster.resume("n3")
-            await eventually(lambda: has_one_consumer(js), what="the deletion")
+            await eventually(lambda: js.try_api("STREAM.INFO.S"), what="the stream")
+            await js.api("CONSUMER.DELETE.S.OLD")
         assert await list_names(js) == ["KEEP"]
         await js.create_consumer("S", "OLD")
         await cluster.kill("n3")

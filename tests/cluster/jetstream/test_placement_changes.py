@@ -21,13 +21,13 @@ CONFIG = {"name": "S", "subjects": ["S.>"]}
 
 
 async def wait_until_offline(cluster, name):
-    """Wait until the meta leader knows that a node is down, which it shows by refusing to place a stream there."""
+    """Wait until the meta leader knows that a node is down, which it gives as a reason not to place a stream there."""
     async with cluster.client("n1") as js:
 
         async def is_refused():
-            await js.api_unchecked("STREAM.DELETE.PROBE")
+            # Two replicas never fit on that node, so the request leaves no stream there.
             response = await js.api_unchecked(
-                "STREAM.CREATE.PROBE", name="PROBE", placement={"tags": [f"az:{name[1]}"]}
+                "STREAM.CREATE.PROBE", name="PROBE", num_replicas=2, placement={"tags": [f"az:{name[1]}"]}
             )
             return "peer offline" in response.get("error", {}).get("description", "")
 

@@ -23,6 +23,7 @@ from services.jetstream_node.api.handlers.responses import (
 )
 from services.jetstream_node.consumers.records import is_recorded
 from services.jetstream_node.meta.entries import ConsumerRecord, DeleteConsumer
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.decoding import decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.meta_store import MetaStore
@@ -33,8 +34,9 @@ from services.shared.wire.jetstream_errors import ErrorCode
 class OfflineConsumerHandlers:
     """Runs on the meta leader."""
 
-    def __init__(self, meta: MetaStore, settings: NodeSettings) -> None:
+    def __init__(self, meta: MetaStore, rpc: PeerRpc, settings: NodeSettings) -> None:
         self._meta = meta
+        self._rpc = rpc
         self._settings = settings
 
     async def names(self, request: Request) -> NoReturn:
@@ -59,7 +61,9 @@ class OfflineConsumerHandlers:
         name = request.args[1]
         if (created := self._record(request).get(name)) is None:
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        if await self._meta.commit(DeleteConsumer(request.stream().group, name, created)) is None:
+        stream = request.stream()
+        await self._rpc.check_reachable(stream.assignment)
+        if await self._meta.commit(DeleteConsumer(stream.group, name, created)) is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return Success()
 

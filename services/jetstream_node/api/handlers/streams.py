@@ -357,10 +357,21 @@ class StreamHandlers:
             raise
         if not params.no_erase:
             request.unlock()
-            status = await self._store.operate(GroupStatus(stream.group))
-            if not await self._rpc.wait_erased(messages.Erasure(stream.group, status.applied)):
-                raise ApiError(
-                    ErrorCode.MESSAGE_DELETE_FAILED,
-                    "the message is deleted, but a file still has it; the server goes on erasing it",
-                )
+            await self._wait_erased(stream)
         return Success()
+
+    async def _wait_erased(self, stream: Stream) -> None:
+        """Raise ApiError if a file may still have a message that was securely deleted."""
+        status = await self._store.operate(GroupStatus(stream.group))
+        if not await self._rpc.wait_erased(messages.Erasure(stream.group, status.applied)):
+            raise ApiError(
+                ErrorCode.MESSAGE_DELETE_FAILED,
+                "the message is deleted, but a file still has it; the server goes on erasing it",
+            )
+        # Those files are damaged or have another history, so the message cannot be found in them by its sequence.
+        if quarantined := await self._rpc.find_quarantined(stream.group):
+            raise ApiError(
+                ErrorCode.MESSAGE_DELETE_FAILED,
+                f"the message is deleted, but quarantined files may still have it, such as {', '.join(quarantined)}; "
+                "export what you need from them, and delete them",
+            )

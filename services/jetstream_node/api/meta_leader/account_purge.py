@@ -24,12 +24,15 @@ from services.shared.engine.operations import META
 from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
 
 WAIT_S: Final = 3.0
 """How long a request waits for a recorded purge. Clients give up after 5 s by default."""
 RETRY_S: Final = 1.0
+OFFLINE_RETRY_S: Final = 5.0
+"""The further pause while a purge waits for a node."""
 
 
 class AccountPurger:
@@ -89,18 +92,22 @@ class AccountPurger:
         self._running.discard(account_name)
 
     async def _delete_streams(self, account_name: str, below: int) -> None:
-        """Delete the account's streams with a group ID `below` this one, several at a time. Stop at the first ApiError."""
+        """Delete the account's streams with a group ID `below` this one, several at a time.
+
+        Stop at the first ApiError, except that a stream that is offline holds up no other.
+        """
+        offline: list[ApiError] = []
         remaining, errors, about = list[StreamAssignment](), list[ApiError](), About(account_name)
 
         def collect(batch: Sequence[StreamAssignment]) -> None:
             remaining.extend(each for each in batch if each.account == account_name and each.group < below)
 
         async def work() -> None:
-            try:
-                while remaining and not errors:
+            while remaining and not errors:
+                try:
                     await self._assigner.delete(remaining.pop())
-            except ApiError as error:
-                errors.append(error)
+                except ApiError as error:
+                    (offline if error.err_code == ErrorCode.STREAM_OFFLINE else errors).append(error)
 
         # The registry lacks the streams of an account that is no longer configured.
         await for_each_batch(list(self._meta.machine.by_group.values()), collect)
@@ -111,12 +118,14 @@ class AccountPurger:
         async with trio.open_nursery() as nursery:
             for _ in range(HOLDERS_MAX):
                 nursery.start_soon(work)
-        if errors:
-            error, deleted = errors[0], total - len(remaining) - len(errors)
+        if failures := errors + offline:
+            error, deleted = failures[0], total - len(remaining) - len(failures)
             self._log.warn(
                 f"The purge of account {quote(account_name)} has stopped after {deleted} of {counted(total, 'stream')}, "
                 f"and the meta leader will continue it: {error.description}",
                 about,
             )
+            if not errors:
+                await trio.sleep(OFFLINE_RETRY_S)
             raise error
         self._log.info(f"JetStream has purged account {quote(account_name)}", about)

@@ -203,14 +203,22 @@ class StreamAssigner:
         """Delete a stream with its messages and consumers. Return False if it is gone already. This takes the locks."""
         # The account's creations wait until the stream has stopped accepting messages, as they may take over its subjects.
         async with self.account_locks[stream.account].hold(Mode.DELETE):
+            if (current := self._meta.machine.by_group.get(stream.group)) is not None:
+                await self._rpc.check_reachable(current)
             async with self.lock.hold(Mode.DELETE):
                 if (current := self._meta.machine.by_group.get(stream.group)) is None:
                     return False
                 cutoff_ns = await self._choose_cutoff(current)
                 await self._meta.commit(entries.DeleteStream(current.account, current.config.name, cutoff_ns))
                 self.restoring.discard(stream.group)
-            await self._rpc.wait_removed(stream.group, current.hosts)
+            await self._wait_removed(current)
         return True
+
+    async def _wait_removed(self, deleted: StreamAssignment) -> None:
+        """Wait until a deleted stream accepts no more messages. Raise ApiError if its hosts have just fallen silent."""
+        heard = await self._rpc.wait_removed(deleted.group, deleted.hosts)
+        if silent := await self._rpc.name_silent_quorum(deleted, heard=heard):
+            raise unavailable(f"the deletion is recorded, but nodes that do not answer ({silent}) may not know of it")
 
     async def _choose_cutoff(self, stream: StreamAssignment) -> int:
         """Return the time from which a client may know of a deletion that is committed next, or 0 for a standalone node."""
@@ -225,6 +233,7 @@ class StreamAssigner:
         """Activate a replacement, and delete the `live` stream. Pass the result to `finish_replace`."""
         cutoff_ns = 0
         if live is not None:
+            await self._rpc.check_reachable(live.assignment)
             await self._begin_swap(account, live)
             cutoff_ns = await self._choose_cutoff(live.assignment)
         change = await self._meta.commit(entries.ActivateReplacement(account.name, replacement.name, cutoff_ns))
@@ -233,7 +242,7 @@ class StreamAssigner:
         return change
 
     async def _begin_swap(self, account: Account, live: Stream) -> None:
-        """A stream that does not answer is replaced all the same, since that may be why it is being restored."""
+        """A stream whose leader does not answer is replaced all the same, since that may be why it is being restored."""
         try:
             await self._rpc.call_leader_within(live.group, messages.BeginSwap(), timeout_s=BEGIN_SWAP_S)
         except ApiError as error:
@@ -244,7 +253,7 @@ class StreamAssigner:
     async def finish_replace(self, account: Account, name: str, change: AssignmentChange) -> None:
         """Wait until the stream that had this name has stopped accepting messages. Hold only the account's lock."""
         if change.replaced is not None:
-            await self._rpc.wait_removed(change.replaced.group, change.replaced.hosts)
+            await self._wait_removed(change.replaced)
         self._advise(account.number, advisories.stream_action(name, "create"))
 
     async def fetch_info(self, stream: Stream, *, now: str, is_unused: bool = False) -> StreamInfo:

@@ -31,7 +31,7 @@ class Node:
         for account in "AB":
             for number in range(COUNT):
                 self.add(account, f"S{number}")
-        self.lines = []
+        self.lines, self.offline, self.falls_silent = [], "", ""
         self.assigner = StreamAssigner(self, None, self, self.registry, None, None, self)
         self.purger = AccountPurger(self, self.assigner, self, self)
         self.creations = {}
@@ -71,6 +71,14 @@ class Node:
 
     async def wait_removed(self, group, hosts):
         await self.may_remove.wait()
+        return set(hosts)
+
+    async def name_silent_quorum(self, stream, *, heard):
+        return self.falls_silent
+
+    async def check_reachable(self, stream):
+        if stream.config.name == self.offline:
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
 
     async def create(self, account):
         async with self.assigner.account_locks[account.name].hold(Mode.CREATE), self.assigner.lock.hold(Mode.CREATE):
@@ -125,6 +133,26 @@ async def test_slow_purge_is_answered_in_time_hides_its_streams_and_outlasts_a_f
     node.failing = ""
     await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
     assert (list(node.a.streams), node.a.purged_below) == ([], 0)
+
+
+async def test_purge_deletes_the_other_streams_while_it_waits_for_an_offline_one(nursery, autojump_clock):
+    node = Node()
+    node.offline = f"S{COUNT - 1}"
+    node.allow_all()
+    nursery.start_soon(node.purger.run)
+    await node.purger.purge("A")
+    assert (list(node.a.streams), list(node.machine.purges)) == ([node.offline], ["A"])
+    node.offline = ""
+    await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
+    assert not node.a.streams
+
+
+async def test_deletion_that_its_host_may_have_missed_is_no_success():
+    node = Node()
+    node.falls_silent = "n3"
+    node.allow_all()
+    with pytest.raises(ApiError, match=r"the deletion is recorded, but nodes that do not answer \(n3\)"):
+        await node.assigner.delete(node.a.streams["S0"].assignment)
 
 
 async def test_snapshot_keeps_a_purge_until_its_completion():
