@@ -65,7 +65,7 @@ RESERVED = (
     "$GR.aaaa.private.plain",
 )
 API_PREFIXES = ("$JS.API", "$JS.hub.API", edge.MIRROR_API, f"$JS.{NEIGHBOUR}.API")
-QUEUES = ("", "workers", "$NF.THROTTLE", "$NF.SOLE", "$NF.CLAIM.FOR.1", "$NF.CLAIM.1.99.1.R")
+QUEUES = ("", "workers", "$NF.THROTTLE", "$NF.CLAIM.FOR.1", "$NF.CLAIM.1.99.1.R")
 ACKS = ("+ACK", "-NAK", f"+TERM {MARK}", "+NXT", "-REQUEUE", "-WITHHELD")
 OWN_ACK = f"$JS.ACK.{SITE}.{ACCOUNT_HASH}.EVENTS.source"
 SERVICE, REPORT = f"sites.{SITE}.service", f"sites.{SITE}.report"

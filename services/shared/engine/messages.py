@@ -31,7 +31,7 @@ CONTROL_PLANE_WATCH: Final = 1 << 63
 """Set in the id of a watch whose reports go to the control plane instead of a stream."""
 RESPONDER_WATCH: Final = 1 << 62
 """Set, with `CONTROL_PLANE_WATCH`, in the id of a watch that asks whether anybody may answer a request on its subject. It
-reports interest again for each new responder. A router of an earlier release watches for literal interest instead.
+reports interest again for each new responder.
 """
 REJECTED_TAG: Final = REQUEST_TAG + 2
 """The tag of the number of an account's API requests that the engine has rejected, in decimal."""

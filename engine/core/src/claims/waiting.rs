@@ -257,7 +257,7 @@ impl WaitQueue {
                 self.messages.push_back(message);
                 continue;
             };
-            if message.is_change && message.lacked_leader && leader.claim.sends_receipts && !group.is_meta() {
+            if message.is_change && message.lacked_leader && !group.is_meta() {
                 senders.await_receipt(sender, &mut message, leaders.new_receipt(), now_ns);
             }
             self.on_taken(group, senders, &message);

@@ -77,7 +77,8 @@ impl GroupKey {
     }
 }
 
-/// `$NF.CLAIM.<group key>.<term>.<node>.<R or U>.C`: this node leads the group, and serves the subject.
+/// `$NF.CLAIM.<group key>.<term>.<node>.<R or U>.C`: this node leads the group, and serves the subject. The final `C`
+/// is for the routers of release 1.2.0, which ask for no [`Receipt`] without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub group: GroupKey,
@@ -85,16 +86,14 @@ pub(crate) struct Claim {
     pub node: u32,
     /// Another node can take over, so it is worth waiting for one.
     pub is_replicated: bool,
-    /// The node confirms the requests that have a [`Receipt`]. The claims of release 1.1.0 lack the final `C`.
-    pub sends_receipts: bool,
 }
 
 impl Claim {
     pub(crate) fn parse(queue: &[u8]) -> Option<Self> {
         let mut tokens = tokens(queue)?;
         let (group, term, node) = (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?, tokens.next()?);
-        let (is_replicated, sends_receipts) = (tokens.next()? == "R", tokens.next() == Some("C"));
-        Some(Self { group: GroupKey(group), term, node: node.parse().ok()?, is_replicated, sends_receipts })
+        let is_replicated = tokens.next()? == "R";
+        Some(Self { group: GroupKey(group), term, node: node.parse().ok()?, is_replicated })
     }
 }
 
@@ -134,7 +133,7 @@ pub(crate) enum Mark {
     /// This copy of an API request is only for the group's leader, which executes it.
     Ask {
         group: GroupKey,
-        /// The term of the claim that the copy has followed. It is 0 before that, and from a router of release 1.1.0.
+        /// The term of the claim that the copy has followed. It is 0 before that.
         term: u64,
         receipt: Option<Receipt>,
     },
@@ -173,11 +172,9 @@ impl Mark {
         Some(match kind {
             "FOR" => Self::For(GroupKey(number()?)),
             "NOT" => Self::Not(GroupKey(number()?)),
-            "ASK" => Self::Ask {
-                group: GroupKey(number()?),
-                term: number().unwrap_or(0),
-                receipt: number().and_then(Receipt::from_id),
-            },
+            "ASK" => {
+                Self::Ask { group: GroupKey(number()?), term: number()?, receipt: number().and_then(Receipt::from_id) }
+            }
             "FORHUB" => Self::ForHub,
             "NOTHUB" => Self::NotForHub,
             "ASKED" => Self::Asked,
@@ -247,14 +244,14 @@ mod tests {
         let list = format!("workers {} $NF.CLAIM.FOR.x", names.join(" "));
         assert!(may_have_marks(Some(list.as_bytes())) && !may_have_marks(Some(b"a_long_queue_name")));
         assert_eq!(Mark::all_in(list.as_bytes()).collect::<Vec<_>>(), marks);
-        assert_eq!(Mark::parse(b"$NF.CLAIM.ASK.9"), Some(Mark::ask(GroupKey(9))));
+        assert_eq!(Mark::parse(b"$NF.CLAIM.ASK.9.0.0"), Some(Mark::ask(GroupKey(9))));
     }
 
     #[test]
     fn claim_has_at_least_four_fields() {
-        let claim = Claim { group: GroupKey(5), term: 2, node: 3, is_replicated: true, sends_receipts: false };
+        let claim = Claim { group: GroupKey(5), term: 2, node: 3, is_replicated: true };
         assert_eq!(Claim::parse(b"$NF.CLAIM.5.2.3.R"), Some(claim));
-        assert_eq!(Claim::parse(b"$NF.CLAIM.5.2.3.R.C"), Some(Claim { sends_receipts: true, ..claim }));
+        assert_eq!(Claim::parse(b"$NF.CLAIM.5.2.3.R.C"), Some(claim));
         for other in ["$NF.CLAIM.5.2.3", "$NF.CLAIM.FOR.5", "$NF.THROTTLE", "$NF.CLAIM.5.2.99999999999.R"] {
             assert_eq!(Claim::parse(other.as_bytes()), None);
         }

@@ -30,7 +30,7 @@ use crate::transport::outbuf::BORROW_MIN;
 /// Set in the id of a watch whose reports go to the control plane instead of a stream.
 pub const CONTROL_PLANE_WATCH: u64 = 1 << 63;
 /// Set, with `CONTROL_PLANE_WATCH`, in the id of a watch that asks whether anybody may answer a request on its subject. It
-/// reports interest again for each new responder. A router of an earlier release watches for literal interest instead.
+/// reports interest again for each new responder.
 pub const RESPONDER_WATCH: u64 = 1 << 62;
 const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 static TOO_MANY_REQUESTS_BODY: LazyLock<String> =

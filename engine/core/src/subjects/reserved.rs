@@ -11,8 +11,6 @@ pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
 pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
 /// Interest with this queue name receives nothing. It asks routers to slow down the publishers of its subject.
 pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
-/// A router of release 1.0 lists this as a queue group of an API request that no other jetstream_node receives.
-const SOLE_RECIPIENT: &[u8] = b"$NF.SOLE";
 /// Ack payload with which a router returns a delivery that its subscriber may not read.
 pub const WITHHELD: &[u8] = b"-WITHHELD";
 /// Ack payload that has a consumer deliver all its pending messages again, in order. The confirmation has the last
@@ -139,7 +137,7 @@ pub(crate) fn is_jetstream_subscription(subject: &[u8]) -> bool {
 
 /// Whether routers give this queue name a meaning of their own, so that no subscriber may use it.
 pub(crate) fn is_router_queue(name: &[u8]) -> bool {
-    name == THROTTLE_QUEUE || name == SOLE_RECIPIENT || is_claim_name(name)
+    name == THROTTLE_QUEUE || is_claim_name(name)
 }
 
 /// Returns true if the reply subject marks a consumer delivery. Clients may not use such reply subjects.

@@ -344,9 +344,9 @@ fn stalled_header_must_name_the_flow_control_of_the_site() {
 fn router_marks_are_removed_from_the_queue_list() {
     let mut hub = Hub::new();
     let route = hub.open(Admission { natsfleet: true, claims: true, ..admission(ConnKind::Route) });
-    hub.send(route, "RS+ A telemetry.a.x q 1\nRS+ A telemetry.a.x $NF.SOLE 1");
+    hub.send(route, "RS+ A telemetry.a.x q 1\nRS+ A telemetry.a.x $NF.CLAIM.x 1");
     hub.output.clear();
-    hub.send(hub.site, "LMSG telemetry.a.x | $NF.SOLE q $NF.THROTTLE $NF.CLAIM.x 1\nx");
+    hub.send(hub.site, "LMSG telemetry.a.x | q $NF.THROTTLE $NF.CLAIM.x 1\nx");
     assert_eq!(hub.take(route), "RMSG A telemetry.a.x | q 1|x");
 }
 

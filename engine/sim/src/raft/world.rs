@@ -294,7 +294,6 @@ impl World {
         // The seed selects the limits of retention, which are otherwise too large for a run to reach.
         settings.catch_up_stall_ns = [1500 * MS, settings.catch_up_stall_ns][settings.seed as usize % 2];
         settings.retained_entries_max = [40, settings.retained_entries_max][settings.seed as usize / 2 % 2];
-        settings.knows_probes = !self.replica_reads || self.rng.percent(75);
         settings
     }
 

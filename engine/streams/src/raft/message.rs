@@ -134,11 +134,11 @@ pub enum Message {
         index: u64,
         number: u32,
     },
-    /// The sender still leads or follows the receiver (see `keep_alive`). Release 1.1.0 and earlier ones ignore it.
+    /// The sender still leads or follows the receiver (see `keep_alive`).
     KeepAlive {
         is_response: bool,
     },
-    /// Starts each heartbeat of a node, and belongs to no group. Release 1.1.0 and earlier ones ignore it.
+    /// Starts each heartbeat of a node, and belongs to no group.
     Echo {
         /// The time on the sender's clock.
         sent_ns: u64,

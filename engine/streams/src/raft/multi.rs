@@ -441,9 +441,7 @@ impl<F: WalFiles> MultiRaft<F> {
             match envelope.message {
                 _ if !envelope.is_in_range() => {}
                 Message::Echo { sent_ns, echoed_ns } => self.nodes.handle_echo(node, sent_ns, echoed_ns),
-                Message::Survey { round } if envelope.to.storage_epoch != 0 && self.settings.knows_probes => {
-                    self.handle_probe(&envelope, round)
-                }
+                Message::Survey { round } if envelope.to.storage_epoch != 0 => self.handle_probe(&envelope, round),
                 _ => _ = self.with_replica(envelope.group, now_ns, |replica, ctx| replica.step(envelope, ctx)),
             }
         }

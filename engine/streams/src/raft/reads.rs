@@ -4,8 +4,7 @@
 //! its term with heartbeats. A follower sends *probes*: the leader responds with the read index and its configuration,
 //! and the other voters with their term. The follower counts itself, so in a group of three it probes only the leader.
 //!
-//! A probe is a `Survey` addressed to a peer instead of a node. A leader that predates probes responds with its last
-//! index, which is a valid read index too.
+//! A probe is a `Survey` addressed to a peer instead of a node.
 
 #[cfg(test)]
 mod tests;

@@ -55,8 +55,6 @@ pub struct RaftConfig {
     pub retained_entries_max: u64,
     /// Whether a replica with a corrupt log drops its entries at startup. False only for inspecting a stopped node.
     pub fence_on_corruption: bool,
-    /// False only to simulate a node of an earlier release, which treats a read probe as a survey.
-    pub knows_probes: bool,
     /// A leader that a membership change removes stays in the joint configuration until `release_leaving_leader`.
     pub holds_leaving_leaders: bool,
 }
@@ -75,7 +73,6 @@ impl RaftConfig {
             catch_up_stall_ns: 60_000_000_000,
             retained_entries_max: 4_000_000,
             fence_on_corruption: true,
-            knows_probes: true,
             holds_leaving_leaders: false,
         }
     }

@@ -96,14 +96,6 @@ fn follower_reads_only_after_applying_what_was_committed() {
 }
 
 #[test]
-fn leader_of_an_earlier_release_answers_probes() {
-    let (mut cluster, leader, follower) = idle_cluster(3);
-    cluster.nodes[leader].settings.knows_probes = false;
-    let ticket = request(&mut cluster, follower);
-    assert!(is_confirmed(&mut cluster, follower, ticket, 10));
-}
-
-#[test]
 fn replica_stays_readable_without_a_leader_but_not_without_its_data() {
     let (mut cluster, _, follower) = idle_cluster(3);
     cluster.isolate(id(follower));
