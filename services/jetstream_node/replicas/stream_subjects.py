@@ -11,7 +11,7 @@ from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.transport.tags import STREAM_SUBJECT_TAG
 from services.shared.engine.messages import Subscription
-from services.shared.wire.internal_subjects import stream_subject_queue
+from services.shared.wire.internal_subjects import NO_SUBJECTS, stream_subject_queue
 from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 
 
@@ -71,14 +71,18 @@ class StreamSubjects:
         else:
             account, stream = registered
             is_silent = stream.config.no_ack or is_staged(stream.config)
+            is_work_queue = stream.config.retention == "workqueue"
             queue = stream_subject_queue(
                 stream=stream.name,
                 account=account.name,
                 acking_group=None if is_silent else group,
                 allows_rollups=stream.config.allow_rollup_hdrs,
-                is_work_queue=stream.config.retention == "workqueue",
+                is_work_queue=is_work_queue,
             )
-            for subject in stream.config.subjects:
+            subjects = list(stream.config.subjects)
+            if is_work_queue and not subjects:
+                subjects.append(NO_SUBJECTS)
+            for subject in subjects:
                 after.append(Subscription(account.number, subject, STREAM_SUBJECT_TAG | group, queue))
             self._announced[group] = (config, after)
         # The worker identifies a subscription without its queue name, which changes with the stream's name and settings.

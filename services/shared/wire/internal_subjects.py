@@ -76,6 +76,10 @@ def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) ->
     return f"{CLUSTER_PREFIX}CLAIM.{group_key}.{term}.{node}.{'R' if is_replicated else 'U'}.C"
 
 
+NO_SUBJECTS: Final = f"{CLUSTER_PREFIX}NO_SUBJECTS"
+"""A work queue that has no subjects is announced under this one, so that routers know what a source of it takes."""
+
+
 def stream_subject_queue(
     *, stream: str, account: str, acking_group: int | None, allows_rollups: bool, is_work_queue: bool
 ) -> str:

@@ -3,7 +3,7 @@
 use super::api_demands::list_api_demands;
 use super::demands::{list_header_demands, Demand};
 use super::stream_subjects::{
-    announces, announcing_queue, is_catch_all, may_hide_stream, queue_of, Removal, StreamSubjects,
+    announces, announcing_queue, is_catch_all, may_hide_stream, queue_of, Removal, StreamSubjects, NO_SUBJECTS,
 };
 use crate::accounts::Accounts;
 use crate::connections::{is_reserved, Conn, Connections, Sub, Subscriptions};
@@ -229,7 +229,8 @@ impl Sender<'_> {
 
     /// Returns a subject of the stream that the sender may not publish to.
     fn find_denied_input(&self, account: u32, api_prefix: &[u8], stream: &[u8]) -> Option<Vec<u8>> {
-        let announcements = self.list_announcements(account, stream);
+        let mut announcements = self.list_announcements(account, stream);
+        announcements.retain(|sub| *sub.subject != *NO_SUBJECTS);
         let denied_update = self.find_denied_update(account, api_prefix, stream);
         // An account that exports the stream's update has given the stream away.
         if announcements.is_empty() || (account != self.account && denied_update.is_none()) {
@@ -246,8 +247,9 @@ impl Sender<'_> {
         stream: &[u8],
         consumer: Option<&[u8]>,
     ) -> Option<Vec<u8>> {
-        let origin = *self.list_announcements(account, stream).first()?;
-        if consumer.is_none() && !announces(origin, Removal::Ack) {
+        let announcements = self.list_announcements(account, stream);
+        let is_work_queue = announcements.first().is_some_and(|origin| announces(origin, Removal::Ack));
+        if consumer.is_none() && !is_work_queue {
             return None;
         }
         self.find_denied_update(account, api_prefix, stream)?;

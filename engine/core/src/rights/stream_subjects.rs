@@ -10,6 +10,9 @@ use crate::protocol::claim::{split_announcement, HUB_STREAM_QUEUE, REMOTE_STREAM
 use crate::protocol::ConnKind;
 use crate::subjects::subject;
 
+/// A work queue that has no subjects is announced under this one.
+pub(super) const NO_SUBJECTS: &[u8] = b"$NF.NO_SUBJECTS";
+
 /// A letter in the last token of an announcement's queue name, which says what else can remove the stream's messages.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
