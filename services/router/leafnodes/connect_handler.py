@@ -416,6 +416,7 @@ class LeafConnectHandler:
                 peer.isolated,
                 waits_for_streams=self.waits_for_streams(remote, info),
                 peer_payload_max=peer_payload_max,
+                is_dialed_hub=peer.spoke,
             ),
             # A server that dials in can claim to be a hub, so only the one that this server has dialed is believed.
             remote=RemoteServer(

@@ -117,6 +117,8 @@ class LeafnodeInfo(Struct, frozen=True):
     """The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams."""
     peer_payload_max: int = 0
     """The largest message that the remote server accepts, or 0 if it has not said so."""
+    is_dialed_hub: bool = False
+    """This server has dialed the remote one as its hub. A server that dials in can only claim to be one."""
 
 
 class OriginSupport(Struct, frozen=True):

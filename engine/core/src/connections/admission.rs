@@ -59,6 +59,8 @@ pub struct LeafnodeInfo {
     pub waits_for_streams: bool,
     /// The largest message that the remote server accepts, or 0 if it has not said so.
     pub peer_payload_max: u64,
+    /// This server has dialed the remote one as its hub. A server that dials in can only claim to be one.
+    pub is_dialed_hub: bool,
 }
 
 /// A route peer's support for leafnode origin clusters in protocol lines.

@@ -47,6 +47,13 @@ impl Conn {
         self.kind.is_role_link() || self.admission.remote.as_ref().is_some_and(|remote| remote.verifies_stamps)
     }
 
+    /// Whether the `Nats-Request-Info` in the messages of this leafnode connection is believed. A server in the system
+    /// account is a part of the deployment, and names the requesters of other accounts there.
+    #[inline]
+    pub(crate) fn vouches_for_requesters(&self) -> bool {
+        self.admission.leaf.is_dialed_hub || self.admission.system
+    }
+
     /// Returns the stamp for its messages, if they get one. `account` is the connection's own.
     #[inline]
     pub(crate) fn stamp<'a>(&'a self, account: &'a Account) -> Option<Stamp<'a>> {

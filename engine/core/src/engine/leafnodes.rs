@@ -10,6 +10,7 @@ use crate::cluster::LOOP_PREFIX;
 use crate::engine::rights::{needs_rights_check, to_parts, Headers, Verdict};
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::Engine;
+use crate::imports::restate_requester;
 use crate::monitoring::Violation;
 use crate::protocol::claim::may_have_marks;
 use crate::protocol::errors::CloseReason;
@@ -94,6 +95,25 @@ impl Engine {
     /// Publishes a message received from a leafnode or hub.
     pub(super) fn publish_from_leafnode(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         self.count_from_leafnode(slot, p.body.len() as u64);
+        match self.restate_requester(slot, p) {
+            Some(headers) => p.with_headers(&headers, |p| self.check_and_deliver(slot, p, buffer, now_ns)),
+            None => self.check_and_deliver(slot, p, buffer, now_ns),
+        }
+    }
+
+    /// Returns other headers for a message that names a requester whom this server cannot verify.
+    #[inline]
+    fn restate_requester(&self, slot: u32, p: &RoutedMessage<'_>) -> Option<Vec<u8>> {
+        let (block, payload) = p.body.split_at_checked(p.header_bytes?)?;
+        let conn = self.conns.get(slot).filter(|conn| !conn.vouches_for_requesters())?;
+        let account = self.accounts.get(conn.admission.account)?;
+        // Another leafnode would close its connection on a message that has outgrown the limit.
+        let payload_max = usize::try_from(conn.admission.payload_max).unwrap_or(usize::MAX);
+        restate_requester(block, p.reply, &account.name, payload_max.saturating_sub(payload.len()))
+    }
+
+    #[inline]
+    fn check_and_deliver(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         let is_permitted = self.check_leafnode_publish(slot, p.subject, now_ns);
         let verdict = if is_permitted { self.judge_leafnode_rights(slot, p, now_ns) } else { Verdict::Refused };
         match verdict {

@@ -6,6 +6,7 @@
 
 mod fast_batch;
 mod latency;
+mod leafnode_requests;
 mod remote_requests;
 mod request_info;
 mod responses;
@@ -16,6 +17,7 @@ pub use fast_batch::imported_batch_reply;
 pub(crate) use fast_batch::{headers_for_stream, push_batch_reply};
 pub(crate) use latency::sample_request;
 pub use latency::{LatencySample, LatencySpec, Outcome, Sampling};
+pub(crate) use leafnode_requests::restate_requester;
 pub(crate) use remote_requests::RemoteRequests;
 pub(crate) use request_info::{
     push_request_info, request_info_json, request_info_line, with_request_info, without_request_info, RequestInfo,

@@ -3,7 +3,7 @@
 use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 use crate::protocol::trace_headers::is_empty_block;
 
-const NAME: &[u8] = b"Nats-Request-Info";
+pub(crate) const NAME: &[u8] = b"Nats-Request-Info";
 /// Replaces the name in a malformed block. It has the same length.
 const HARMLESS_NAME: &[u8] = b"Nats-Claimed-Info";
 const HYPHEN_AT: usize = "Nats".len();
