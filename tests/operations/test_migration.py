@@ -190,6 +190,15 @@ async def test_invalid_usage_fails_before_source_changes(pair, originals, fleet)
     assert [(await js.publish("s"))["seq"] for js in (old, new)] == [2, 1]
 
 
+async def test_stream_does_not_move_without_the_work_queue_that_it_empties(pair):
+    old, new, migrate = pair
+    await old.create_stream("JOBS", retention="workqueue")
+    await old.create_stream("ALL", sources=[{"name": "JOBS"}])
+    assert "add --stream JOBS" in (await migrate.run("--stream=ALL", fails=True)).text
+    assert not (await new.api("STREAM.NAMES"))["streams"]
+    await migrate.run("--stream=ALL", "--stream=JOBS", "--copy-only")
+
+
 async def test_interest_stream_keeps_a_message_that_reached_max_deliver(pair):
     old, new, migrate = pair
     await old.create_stream("I", subjects=["i"], retention="interest")
