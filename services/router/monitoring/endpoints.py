@@ -27,7 +27,7 @@ from services.shared.config.options.node import Options
 from services.shared.engine.views import SubscriptionView
 from services.shared.identity.permissions import Permissions
 from services.shared.linux.process import usable_cores
-from services.shared.linux.usage import ProcessUsage, core_count
+from services.shared.linux.usage import NodeUsage, core_count
 from services.shared.process.role_plan import RolePlan
 from services.shared.process.steps import Steps
 from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options
@@ -68,7 +68,7 @@ class RouterEndpoints:
         self._plan = plan
         self._sources = sources
         self._next_seq = next_seq
-        self._usage = ProcessUsage()
+        self._usage = NodeUsage(plan.node_pid)
         self._http_requests: dict[str, int] = {}
         account_endpoints = AccountEndpoints(
             sources, config=lambda: self._config, server=lambda: self._services.server_block()

@@ -6,7 +6,7 @@ import errno
 import os
 import time
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -19,32 +19,70 @@ _USER_TICKS, _SYSTEM_TICKS, _START_TICKS, _RESIDENT_PAGES = 13, 14, 21, 23
 """Zero-based field indexes in /proc/PID/stat; see proc(5)."""
 
 
-class ProcessUsage:
-    """Measures this process. CPU usage is averaged between calls at least a second apart."""
+class NodeUsage:
+    """Measures all processes of a node together. CPU usage is averaged between calls at least a second apart."""
 
-    __slots__ = ("_cpu_ns", "_percent", "_sampled_ns")
+    __slots__ = ("_percent", "_sampled_ns", "_supervisor_pid", "_ticks")
 
-    def __init__(self) -> None:
+    def __init__(self, supervisor_pid: int) -> None:
+        self._supervisor_pid = supervisor_pid
         self._sampled_ns = time.monotonic_ns()
-        self._cpu_ns = time.process_time_ns()
+        self._ticks = self._read_ticks()
         self._percent = 0.0
 
     def memory_bytes(self) -> int:
-        """Return the resident set size."""
-        try:
-            with open("/proc/self/statm", "rb") as statm:
-                return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-        except (OSError, ValueError, IndexError):
-            return 0
+        """Return the sum of the resident set sizes."""
+        return sum(stat.resident_bytes for stat in self._read_stats().values())
 
     def cpu_percent(self) -> float:
         """Return CPU usage as a percentage of one core, rounded to one decimal. May exceed 100."""
         now_ns = time.monotonic_ns()
-        if now_ns - self._sampled_ns >= _SAMPLE_INTERVAL_NS:
-            cpu_ns = time.process_time_ns()
-            self._percent = round((cpu_ns - self._cpu_ns) * 100 / (now_ns - self._sampled_ns), 1)
-            self._sampled_ns, self._cpu_ns = now_ns, cpu_ns
+        if now_ns - self._sampled_ns >= _SAMPLE_INTERVAL_NS and (ticks := self._read_ticks()):
+            used_ticks = sum(max(total - self._ticks.get(pid, 0), 0) for pid, total in ticks.items())
+            used_ns = used_ticks * 1e9 / os.sysconf("SC_CLK_TCK")
+            self._percent = round(used_ns * 100 / (now_ns - self._sampled_ns), 1)
+            self._sampled_ns = now_ns
+            self._ticks = ticks
         return self._percent
+
+    def _read_ticks(self) -> dict[int, int]:
+        return {pid: stat.cpu_ticks for pid, stat in self._read_stats().items()}
+
+    def _read_stats(self) -> dict[int, _Stat]:
+        pids = _list_processes(self._supervisor_pid)
+        return {pid: stat for pid in pids if (stat := _read_stat(pid)) is not None}
+
+
+class _Stat(NamedTuple):
+    name: str
+    cpu_ticks: int
+    start_ticks: int
+    resident_bytes: int
+
+
+def _read_stat(pid: int) -> _Stat | None:
+    """Return None if the process has exited."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as stat:
+            before, _, after = stat.read().rpartition(b")")
+    except OSError:
+        return None
+    fields = [b"", b"", *after.split()]
+    return _Stat(
+        name=before.partition(b"(")[2].decode(errors="replace"),
+        cpu_ticks=int(fields[_USER_TICKS]) + int(fields[_SYSTEM_TICKS]),
+        start_ticks=int(fields[_START_TICKS]),
+        resident_bytes=int(fields[_RESIDENT_PAGES]) * os.sysconf("SC_PAGE_SIZE"),
+    )
+
+
+def _list_processes(supervisor_pid: int) -> list[int]:
+    """Return the supervisor, and then its roles."""
+    try:
+        with open(f"/proc/{supervisor_pid}/task/{supervisor_pid}/children", "rb") as children:
+            return [supervisor_pid, *map(int, children.read().split())]
+    except OSError:
+        return [supervisor_pid, os.getpid()]
 
 
 def core_count() -> int:
@@ -63,13 +101,8 @@ class RoleUsage(Struct, frozen=True, kw_only=True):
 
 def node_usage(supervisor_pid: int) -> list[RoleUsage]:
     """Return the usage of the supervisor and its roles."""
-    try:
-        with open(f"/proc/{supervisor_pid}/task/{supervisor_pid}/children", "rb") as children:
-            pids = [int(pid) for pid in children.read().split()]
-    except OSError:
-        pids = [os.getpid()]
     booted_s = boot_time_s()
-    usages = [usage for pid in (supervisor_pid, *pids) if (usage := _usage(pid, booted_s=booted_s)) is not None]
+    usages = [usage for pid in _list_processes(supervisor_pid) if (usage := _usage(pid, booted_s=booted_s)) is not None]
     # A fresh fork still has the supervisor's name, so keep the first entry for each name.
     return list({usage.role: usage for usage in reversed(usages)}.values())[::-1]
 
@@ -99,22 +132,20 @@ def boot_time_s() -> float:
 
 def _usage(pid: int, *, booted_s: float) -> RoleUsage | None:
     """Return a process's usage, or None if it has exited."""
+    if (stat := _read_stat(pid)) is None:
+        return None
     try:
-        with open(f"/proc/{pid}/stat", "rb") as stat:
-            before, _, after = stat.read().rpartition(b")")
         # Newer kernels report the descriptor count as the directory size.
         open_fds = os.stat(f"/proc/{pid}/fd").st_size or len(os.listdir(f"/proc/{pid}/fd"))
     except OSError:
         return None
-    name = before.partition(b"(")[2].decode(errors="replace")
-    fields = [b"", b"", *after.split()]
     ticks_per_s = os.sysconf("SC_CLK_TCK")
     return RoleUsage(
-        role=name.removeprefix(_ROLE_NAME_PREFIX) if name.startswith(_ROLE_NAME_PREFIX) else SUPERVISOR,
-        cpu_s=(int(fields[_USER_TICKS]) + int(fields[_SYSTEM_TICKS])) / ticks_per_s,
-        resident_bytes=int(fields[_RESIDENT_PAGES]) * os.sysconf("SC_PAGE_SIZE"),
+        role=stat.name.removeprefix(_ROLE_NAME_PREFIX) if stat.name.startswith(_ROLE_NAME_PREFIX) else SUPERVISOR,
+        cpu_s=stat.cpu_ticks / ticks_per_s,
+        resident_bytes=stat.resident_bytes,
         open_fds=open_fds,
-        started_s=booted_s + int(fields[_START_TICKS]) / ticks_per_s,
+        started_s=booted_s + stat.start_ticks / ticks_per_s,
     )
 
 

@@ -46,6 +46,14 @@ async def test_varz_is_available_at_startup() -> None:
         assert page.json()["http_req_stats"] == {"/varz": 1}
 
 
+async def test_varz_counts_the_memory_of_all_roles() -> None:
+    async with running_server(OURS, monitoring=True) as server:
+        lines = (await get(server, "/metrics")).text.splitlines()
+        sizes = [float(line.split()[-1]) for line in lines if line.startswith("natsfleet_process_resident_memory")]
+        assert len(sizes) == 3
+        assert (await get(server, "/varz")).json()["mem"] == pytest.approx(sum(sizes), rel=0.2)
+
+
 async def test_monitor_is_not_started_without_port() -> None:
     async with running_server(OURS) as server:
         assert server.find_role_pid("nf-monitor") is None
