@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from services.monitor.console.access.gate import Gate
+from services.monitor.console.access.page_rights import find_missing_permission
 from services.monitor.console.login.endpoints import LoginEndpoints, render_json
 from services.monitor.console.pages import (
     accounts,
@@ -93,6 +94,21 @@ def render_shell() -> HttpResponse:
     return HttpResponse(200, text.encode(), "text/html; charset=utf-8", headers)
 
 
+async def _build_page(context: Context) -> Page:
+    name = context.parameters.page
+    try:
+        if name not in PAGES:
+            raise NotFoundError(f"The console has no page {name}.")
+        return await PAGES[name](context)
+    except NotFoundError as error:
+        return Page("Not found", [Facts("Not found", {"Reason": str(error)})])
+
+
+def _describe_denial(subject: str) -> Page:
+    reason = f"This page needs the permission to publish to {subject}. Once you have it, log in again."
+    return Page("Not allowed", [Facts("Not allowed", {"Reason": reason})])
+
+
 class Console:
     """Serves the pages, and passes on what needs a login."""
 
@@ -128,22 +144,20 @@ class Console:
         if self._gate.requires_login and session is None:
             return render_json({"error": "This console needs a login.", "why_no_login": why_no_login}, status=401)
         result = await self._watcher.check(may_be_stale=True)
-        is_tenant = self._gate.requires_login and session is not None and not session.is_operator
-        if is_tenant and session is not None:
+        is_tenant = False
+        missing = ""
+        if self._gate.requires_login and session is not None and not await self._gate.may_see_everything(session):
+            is_tenant = True
             account = session.identity.account
             name = parameters.page if parameters.page in TENANT_PAGES else "account"
             parameters = replace(parameters, page=name, account=account)
             result = Result(result.seen, [each for each in result.problems if each.account == account])
+            missing = await find_missing_permission(session, page=name, stream=parameters.stream, name=parameters.name)
         names = await self._names.read([each.ref for each in result.seen.servers.values()]) if self._names else {}
         context = Context(
             parameters, result, self._client, self._history, names, trends=self._trends, is_tenant=is_tenant
         )
-        try:
-            if parameters.page not in PAGES:
-                raise NotFoundError(f"The console has no page {parameters.page}.")
-            page = await PAGES[parameters.page](context)
-        except NotFoundError as error:
-            page = Page("Not found", [Facts("Not found", {"Reason": str(error)})])
+        page = _describe_denial(missing) if missing else await _build_page(context)
         return render_json(
             PageResponse(
                 page=page,

@@ -168,7 +168,7 @@ class PendingClient(Struct, frozen=True, kw_only=True):
     nonce: bytes
     started_ns: int
     socket_ip: str = ""
-    """The socket's peer address, if `ip` came from X-Forwarded-For. Any client can set that header."""
+    """The socket's peer address, if `ip` came from X-Forwarded-For."""
     certificate: PeerCertificate | None = None
     tls_version: str = ""
     tls_cipher: str = ""

@@ -54,6 +54,7 @@ def compile_listener_config(options: Options, listener: ListenerKind, checks: Ch
         upgrade=rules,
         max_payload_bytes=options.max_payload_bytes,
         proxied=websocket.proxy_protocol,
+        trusted_proxies=options.fleet.console.trusted_proxies,
     )
 
 

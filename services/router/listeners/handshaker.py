@@ -41,7 +41,7 @@ from services.shared.engine.native import TlsError, TlsSession
 from services.shared.identity.errors import CertificateError
 from services.shared.net.handshake_socket import HandshakeSocket
 from services.shared.net.tls import UNPINNED_TEXT, SecureStream, matches_pins, send_all
-from services.shared.role_link.console import Visitor
+from services.shared.role_link.console import Visitor, is_in, is_loopback
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -87,6 +87,8 @@ class ListenerConfig(Struct, frozen=True, kw_only=True):
     upgrade: UpgradeRules | None
     max_payload_bytes: int
     proxied: bool = False
+    trusted_proxies: tuple[str, ...] = ()
+    """The networks whose `X-Forwarded-For` counts, besides loopback."""
 
 
 class Handshaker:
@@ -179,7 +181,8 @@ class Handshaker:
             client = replace(client, listener=ListenerKind.MQTT, connection_type=ConnectionType.MQTT_WS)
         if session is not None:
             client = self._setup.with_tls(client, session)
-        if outcome.client_ip:
+        peer_ip = client.ip.removeprefix("::ffff:")
+        if outcome.client_ip and (is_loopback(peer_ip) or is_in(peer_ip, self.config.trusted_proxies)):
             client = replace(client, ip=outcome.client_ip, socket_ip=client.ip)
         client = replace(client, cookies=outcome.cookies)
         websocket = _websocket_layer(outcome, max_payload_bytes=self.config.max_payload_bytes)

@@ -5,7 +5,8 @@ The monitor sends a `Visitor` and the router a `Verdict`, each as one line of JS
 
 from __future__ import annotations
 
-from ipaddress import ip_address
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from msgspec import Struct
@@ -41,3 +42,11 @@ def is_loopback(host: str) -> bool:
     except ValueError:
         return host == "localhost"
     return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+
+
+def is_in(ip: str, networks: Sequence[str]) -> bool:
+    """Return whether an address is in one of the networks. Text that is no address is in none."""
+    try:
+        return any(ip_address(ip) in ip_network(network) for network in networks)
+    except ValueError:
+        return False

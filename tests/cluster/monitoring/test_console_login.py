@@ -12,6 +12,7 @@ from services.monitor.console.endpoints import PAGES
 from tests.kit import jwts
 from tests.kit.console import LOGIN, ConsoleClient, column, load_page, unused_link
 from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
@@ -288,6 +289,38 @@ async def test_required_login_hides_everything_and_shows_a_tenant_only_its_accou
             assert "private-name" not in (await fetch(f"/ui/page?page={page}&{query}", app)).text, page
         assert "ORDERS" in (await fetch("/ui/page?page=streams", app)).text
         assert "private-name" in (await fetch(f"/ui/page?page=connection&{query}", system)).text
+
+
+async def test_required_login_shows_a_restricted_user_only_what_they_may_ask_for(fleet):
+    users = """authorization { users: [
+      { user: admin, password: admin }
+      { user: guest, password: guest, permissions { publish: "$JS.API.STREAM.INFO.OPEN" } }
+    ] }
+    """
+    fleet.start("n1", f"{users}{fleet.jetstream('n1')}fleet {{ console {{ require_login: true }} }}", monitoring=True)
+    server = fleet["n1"]
+    base_url = f"http://127.0.0.1:{server.monitor_port}"
+    async with (
+        jetstream_client(server, "admin") as js,
+        raw_client(server) as other,
+        httpx.AsyncClient(base_url=base_url, verify=False, trust_env=False, timeout=60) as web,
+    ):
+        await other.connect(name="private-name", user="admin", **{"pass": "admin"})
+        await js.create_stream("OPEN")
+        await js.create_stream("HIDDEN", description="private-text")
+        admin = await ConsoleClient(server).log_in(user="admin", password="admin")
+        guest = await ConsoleClient(server).log_in(user="guest", password="guest")
+        for path, text in (
+            ("/connz", "private-name"),
+            ("/ui/page?page=connections", "private-name"),
+            ("/ui/page?page=streams", "HIDDEN"),
+            ("/ui/page?page=stream&account=$G&stream=HIDDEN", "private-text"),
+        ):
+            assert text in (await web.get(path, headers=admin.headers)).text, path
+            assert text not in (await web.get(path, headers=guest.headers)).text, path
+        allowed = await web.get("/ui/page?page=stream&stream=OPEN", headers=guest.headers)
+        assert "OPEN" in allowed.json()["page"]["title"]
+        assert "$JS.API.STREAM.LIST" in (await web.get("/ui/page?page=streams", headers=guest.headers)).text
 
 
 async def test_separately_started_monitor_logs_in_over_its_role_link(fleet):

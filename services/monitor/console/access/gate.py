@@ -9,6 +9,7 @@ from msgspec import Struct
 from starlette.requests import Request
 
 from services.monitor.console.access.local_link import LocalLink
+from services.monitor.console.access.page_rights import may_see_everything
 from services.monitor.console.access.sessions import Credentials, Session, Sessions
 from services.monitor.console.access.visitors import Visitors
 from services.shared.client.errors import CommandError
@@ -103,10 +104,13 @@ class Gate:
     def log_out(self, request: Request) -> None:
         self._sessions.log_out(_token(request))
 
+    async def may_see_everything(self, session: Session) -> bool:
+        return await may_see_everything(session, is_system=self._sessions.is_system(session))
+
     async def may_scrape(self, request: Request) -> bool:
         """Return whether a request may read the endpoints that show all accounts, in spite of `require_login`."""
         if (session := self.session(request)) is not None:
-            return session.is_operator
+            return await self.may_see_everything(session)
         presented = _token(request).encode()
         for token in self._reading_tokens:
             if token and compare_digest(presented, token.encode(errors="surrogateescape")):

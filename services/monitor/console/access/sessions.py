@@ -18,7 +18,7 @@ from services.monitor.system.client import ServerQueryClient, ServerRef
 from services.monitor.system.reports import fetch
 from services.monitor.system.views import Connection, Connz
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, account_names, system_account
-from services.shared.client.client import Access, Client
+from services.shared.client.client import Access, Client, RequestError
 from services.shared.client.credentials import Login, load_tls, parse_credentials
 from services.shared.client.errors import CommandError
 from services.shared.client.handshake import HandshakeError, ServerInfo, TlsPolicy
@@ -39,6 +39,7 @@ SESSIONS_MAX: Final = 1024
 """The users of the system account are admitted beyond it."""
 IDLE_S: Final = 30 * 60
 LOGINS_AT_ONCE: Final = 16
+DENIED_SUBJECTS_MAX: Final = 256
 _TASKS: Final = set[asyncio.Task[None]]()
 """asyncio itself keeps only weak references to tasks."""
 
@@ -114,10 +115,27 @@ class Session:
         self.identity = identity
         self.is_operator = is_operator
         self.expiry: asyncio.TimerHandle | None = None
+        self._denied: set[str] = set()
 
     @property
     def user(self) -> str:
         return self.identity.authorized_user or "anonymous"
+
+    async def may_publish(self, subject: str) -> bool:
+        """Ask the router, with a request that has no reply subject and so has no effect.
+
+        A denial holds for the session, or each update of an open page would count as a permissions violation.
+        """
+        if subject in self._denied:
+            return False
+        try:
+            self.client.publish(subject)
+            await self.client.flush(published=subject)
+        except RequestError as error:
+            if not error.is_transient and len(self._denied) < DENIED_SUBJECTS_MAX:
+                self._denied.add(subject)
+            return False
+        return True
 
 
 class Sessions:

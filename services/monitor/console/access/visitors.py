@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -19,7 +19,7 @@ from services.monitor.console.access.local_link import is_login_offered, is_publ
 from services.monitor.console.access.own_process import Endpoint, is_own_process
 from services.shared.net.web_server import TLS_STATE
 from services.shared.process.role_plan import RolePlan
-from services.shared.role_link.console import Visitor, is_loopback
+from services.shared.role_link.console import Visitor, is_in, is_loopback
 
 _FORWARDING_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
 _PROXY_TLS: Final = "unknown"
@@ -43,13 +43,6 @@ class Source(NamedTuple):
             return self.needs_proof and is_loopback(urlsplit(self.origin).hostname or "")
         except ValueError:
             return False
-
-
-def is_in(ip: str, networks: Sequence[str]) -> bool:
-    try:
-        return any(ip_address(ip) in ip_network(network) for network in networks)
-    except ValueError:
-        return False
 
 
 def _endpoint(request: Request, side: str) -> Endpoint:
