@@ -116,18 +116,20 @@ def _build_apps(
     plan: RolePlan, router: RouterConnection, console: OnDemand | None, log: Logger
 ) -> dict[str, uvicorn.Config]:
     """Return the web applications, keyed by listener name."""
-    apps, report = {}, partial(report_internal_error, log, "a monitoring request")
+    apps: dict[str, uvicorn.Config] = {}
+    configure = partial(
+        build_uvicorn_config,
+        allowed_origins=plan.options.fleet.console.allowed_origins,
+        on_internal_error=partial(report_internal_error, log, "a monitoring request"),
+    )
     if console is not None:
-        apps[MONITORING_LISTENER] = build_uvicorn_config(
-            _build_site(plan, router.servers, console, log).build_app(), on_internal_error=report
-        )
+        apps[MONITORING_LISTENER] = configure(_build_site(plan, router.servers, console, log).build_app())
     if PROFILE_LISTENER in plan.sockets:
         # Imported lazily: only needed with a profiling port.
         from services.monitor.web.pprof import PprofSite
 
-        apps[PROFILE_LISTENER] = build_uvicorn_config(
-            PprofSite(router.link, server_id=lambda: router.servers.local.id).build_app(), on_internal_error=report
-        )
+        profiles = PprofSite(router.link, server_id=lambda: router.servers.local.id)
+        apps[PROFILE_LISTENER] = configure(profiles.build_app())
     return apps
 
 

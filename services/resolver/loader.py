@@ -17,6 +17,7 @@ from services.resolver.store import ClaimsStore
 from services.shared.config.jwt.active_accounts import summarize_account
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
+from services.shared.wire.plurals import counted
 
 DEPENDENCIES_MAX: Final = 1000
 """Maximum number of accounts visited when following imports."""
@@ -95,6 +96,26 @@ class AccountLoader:
             self._warn(f"Rejected fetched JWT for account {account}: {error}", is_quiet=is_quiet)
             return ""
         return token
+
+    async def refresh(self) -> None:
+        """Fetch the JWT of each active account again, and activate those that have changed."""
+        failures: list[str] = []
+        for account in list(self._activator.accounts):
+            before = self._activator.token_of(account)
+            try:
+                token = await self._find(account)
+            except FetchError as failure:
+                failures.append(str(failure))
+                continue
+            if token == before or self._activator.token_of(account) != before:
+                continue
+            result = self._handler().store_jwt(token, expected_account=account)
+            if result.error:
+                failures.append(f"account {account}: {result.error}")
+            else:
+                await self.apply({account: token})
+        if failures:
+            self._log.warn(f"Kept the JWT of {counted(len(failures), 'account')} after a failed refresh: {failures[0]}")
 
     async def synchronize(self, accounts: Sequence[str]) -> None:
         """Update a separately started role that has loaded `accounts`."""

@@ -43,7 +43,7 @@ from services.shared.process.stall_detector import StallDetector
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import About, Logger
+from services.shared.telemetry.log import Logger
 from services.shared.wire.client_protocol import Message
 from services.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS
 from services.shared.wire.quote import quote
@@ -96,6 +96,7 @@ class Resolver:
         self._pack_received = trio.Event()
         self._pack_deadline = 0.0
         self._link_connected = trio.Event()
+        self._reloaded = trio.Event()
 
     def _on_link_connected(self) -> None:
         self._info = server_info(self._options, self._dialer.identity)
@@ -123,7 +124,14 @@ class Resolver:
 
         accounts = AccountService(self._store, self._loader, self._link, handler=lambda: self._handler)
         operator_jwt = next(iter(self._options.operators.jwts), "")
-        return AccountServer(accounts, options, fd=self._account_server_fd, operator_jwt=operator_jwt, log=self._log)
+        return AccountServer(
+            accounts,
+            options,
+            fd=self._account_server_fd,
+            operator_jwt=operator_jwt,
+            allowed_origins=self._options.fleet.console.allowed_origins,
+            log=self._log,
+        )
 
     def _make_handler(self, options: Options) -> ClaimsHandler:
         directory = options.operators.directory or ResolverDirectory(path="")
@@ -165,6 +173,8 @@ class Resolver:
             directory = self._options.operators.directory
             if directory is not None:
                 nursery.start_soon(self._expire if directory.is_cache else self._sync_with_peers)
+            if self._url_lookups is not None:
+                nursery.start_soon(self._refresh_from_url)
             nursery.start_soon(self._report_ready)
             await run_control(self._channel, self._handle_command, options=self._options)
             nursery.cancel_scope.cancel()
@@ -220,6 +230,7 @@ class Resolver:
                     self._reload_store(command.options)
                     self._reload_account_server(command.options)
                     await self._reload_url_client(command.options)
+                    self._reloaded.set()
                     if self._relay is not None:
                         self._relay.announce()
                 self._channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
@@ -280,6 +291,15 @@ class Resolver:
         lookups = self._url_lookups or self._peer_lookups
         return await lookups.find(account, timeout_s=self._timeout_s)
 
+    async def _refresh_from_url(self) -> None:
+        """Look for changed JWTs at an interval and after a reload, because a web server announces no revocation."""
+        while True:
+            with trio.move_on_after(self._interval_s):
+                await self._reloaded.wait()
+            self._reloaded = trio.Event()
+            with Boundary(self._log, "a refresh of the accounts"):
+                await self._loader.refresh()
+
     async def _look_up(self, account: str) -> None:
         """Look up and activate an account that a connecting client is waiting for."""
         if is_public(account, KeyKind.ACCOUNT):
@@ -326,7 +346,7 @@ class Resolver:
             case [_, _, "CLAIMS", "UPDATE"]:
                 return self._handler.update(decode_jwt(body))
             case [_, _, "CLAIMS", "DELETE"]:
-                return self._delete(decode_jwt(body))
+                return self._handler.delete(decode_jwt(body))
             case [*_, account, "CLAIMS", "UPDATE"]:
                 # nats-server reads headers as a part of the JWT here.
                 return self._handler.update(decode_jwt(message.headers + body), expected_account=account)
@@ -340,16 +360,6 @@ class Resolver:
             case _:
                 return self._on_pack_response(message)
         return None
-
-    def _delete(self, request: str) -> ClaimsResult:
-        result, directory = self._handler.delete(request), self._options.operators.directory
-        if directory is None or self._store.remembers_deletes:
-            return result
-        for account in result.changes.keys() & directory.preloaded:
-            self._log.warn(
-                f"Deleted account {account} is in resolver_preload and will return on reload or restart", About(account)
-            )
-        return result
 
     def _respond(self, message: Message, body: bytes | None) -> None:
         if message.reply and body is not None:

@@ -54,7 +54,7 @@ class ClaimsStore:
         """Reread the directory to pick up external changes. May raise OSError."""
         if self._directory is not None:
             self._tokens = read_jwt_files(self._directory.path)
-            if self.remembers_deletes:
+            if self.is_full:
                 self._deleted = read_deleted_jwts(self._directory.path)
             self._expires_s.clear()
             self._digest = reduce(xor, map(_hash, self._tokens.values()), 0)
@@ -63,12 +63,6 @@ class ClaimsStore:
     def is_full(self) -> bool:
         """Whether the store is meant to hold every account."""
         return self._directory is not None and not self._directory.is_cache
-
-    @property
-    def remembers_deletes(self) -> bool:
-        """Whether a delete is soft, so that it leaves a record."""
-        directory = self._directory
-        return directory is not None and not directory.is_cache and not directory.deletes_files
 
     @property
     def tokens(self) -> Mapping[str, str]:
@@ -155,9 +149,9 @@ class ClaimsStore:
     def delete(self, account: str, request: str) -> bool:
         """Remove an account on the operator's request, and return whether it existed. May raise OSError."""
         is_latest = read_issue_time_s(request) >= read_issue_time_s(self.find_deleted(account))
-        if self._directory is not None and self.remembers_deletes and is_latest:
+        if self._directory is not None and self.is_full and is_latest:
             # The record comes first, so that no crash leaves the account both absent and free to return.
-            record_delete(self._directory.path, account, request)
+            record_delete(self._directory.path, account, request, is_hard=self._directory.deletes_files)
             self._deleted[account] = request
         return self.remove(account)
 

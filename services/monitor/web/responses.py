@@ -144,6 +144,7 @@ def _format_body(text: bytes, page_format: PageFormat) -> bytes:
 
 
 def _render_json(text: bytes, *, status: int = 200, callback: str = "") -> HttpResponse:
+    """`PageGuard` has refused the pages that may not read this."""
     headers = {"Access-Control-Allow-Origin": "*"}
     if callback and _CALLBACK.fullmatch(callback):
         return HttpResponse(status, callback.encode() + b"(" + text + b")", "application/javascript", headers)

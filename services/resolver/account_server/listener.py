@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Collection
 from functools import partial
 
 import trio
@@ -24,7 +25,14 @@ class AccountServer:
     """
 
     def __init__(
-        self, accounts: AccountService, options: AccountServerOptions, *, fd: int, operator_jwt: str, log: Logger
+        self,
+        accounts: AccountService,
+        options: AccountServerOptions,
+        *,
+        fd: int,
+        operator_jwt: str,
+        allowed_origins: Collection[str],
+        log: Logger,
     ) -> None:
         self._fd = fd
         self._calls = TrioCalls()
@@ -33,7 +41,7 @@ class AccountServer:
         def report(error: Exception) -> None:
             self._calls.call_soon(partial(report_internal_error, log, "an account server request", error))
 
-        config = build_uvicorn_config(self._site.build_app(), on_internal_error=report)
+        config = build_uvicorn_config(self._site.build_app(), allowed_origins=allowed_origins, on_internal_error=report)
         self._server = WebServer(config, tls=_build_contexts(options), on_start=lambda: None)
 
     async def serve(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Final
 
 from services.shared.files.atomic_write import fsync_directory, write_atomically
@@ -11,6 +12,8 @@ from services.shared.wire.text_files import TextEncodingError, decode_text
 
 _SUFFIX: Final = ".jwt"
 _DELETED: Final = ".deleted"
+_HARD_DELETES: Final = "hard-deletes"
+"""This subdirectory has the records of hard deletes, which leave no file among the JWTs."""
 
 
 def read_jwt_files(directory: str) -> dict[str, str]:
@@ -19,11 +22,13 @@ def read_jwt_files(directory: str) -> dict[str, str]:
 
 
 def read_deleted_jwts(directory: str) -> dict[str, str]:
-    """Return what soft deletes have left behind, by account. May raise OSError.
+    """Return what deletes have left behind, by account. May raise OSError.
 
     That is the operator's request. Release 1.2.0, and nats-server before 2.15.4, left the account's last JWT instead.
     """
-    return _read_files(directory, _SUFFIX + _DELETED)
+    soft = _read_files(directory, _SUFFIX + _DELETED)
+    hard = _read_files(os.path.join(directory, _HARD_DELETES), _SUFFIX + _DELETED)
+    return soft | hard
 
 
 def _read_files(directory: str, suffix: str) -> dict[str, str]:
@@ -62,9 +67,18 @@ def write_jwt_file(directory: str, account: str, token: str, *, syncs_directory:
     write_atomically(os.path.join(directory, account + _SUFFIX), token.encode(), syncs_directory=syncs_directory)
 
 
-def record_delete(directory: str, account: str, request: str) -> None:
-    """Durably keep the operator's request to delete an account. May raise OSError."""
-    write_atomically(os.path.join(directory, account + _SUFFIX + _DELETED), request.encode())
+def record_delete(directory: str, account: str, request: str, *, is_hard: bool) -> None:
+    """Durably keep the operator's request to delete an account, in place of any earlier record. May raise OSError."""
+    name = account + _SUFFIX + _DELETED
+    subdirectory = os.path.join(directory, _HARD_DELETES)
+    if is_hard:
+        os.makedirs(subdirectory, exist_ok=True)
+        fsync_directory(directory)
+    write_atomically(os.path.join(subdirectory if is_hard else directory, name), request.encode())
+    other = directory if is_hard else subdirectory
+    with suppress(FileNotFoundError):
+        os.unlink(os.path.join(other, name))
+        fsync_directory(other)
 
 
 def delete_jwt_file(directory: str, account: str) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -19,6 +19,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from services.shared.net.https import ServerContexts
+from services.shared.net.web_pages import PageGuard
 
 FIRST_REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 768
@@ -74,12 +75,15 @@ class HttpConnection(H11Protocol):
             self.transport.close()
 
 
-def build_uvicorn_config(app: ASGIApp, *, on_internal_error: Callable[[Exception], None]) -> uvicorn.Config:
-    """Return the settings for serving a Starlette application, with limits on connections and idle time."""
+def build_uvicorn_config(
+    app: ASGIApp, *, allowed_origins: Collection[str], on_internal_error: Callable[[Exception], None]
+) -> uvicorn.Config:
+    """Return the settings for serving a Starlette application, with limits on connections, idle time and web pages."""
+    guarded = PageGuard(app, allowed_origins=allowed_origins)
 
     async def serve_request(scope: Scope, receive: Receive, send: Send) -> None:
         try:
-            await app(scope, receive, send)
+            await guarded(scope, receive, send)
         except ClientDisconnect:
             pass  # The client left before it had sent the whole request.
         except Exception as error:  # Starlette has already responded with status 500.

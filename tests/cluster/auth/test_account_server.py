@@ -98,6 +98,7 @@ async def test_query_parameters_and_cache_headers(web: httpx.AsyncClient) -> Non
     plain = await web.get(path, headers={"Origin": "http://localhost"})
     assert plain.headers["ETag"] == f'"{json.loads(claims)["jti"]}"'
     assert "Access-Control-Allow-Origin" not in plain.headers
+    assert (await web.get(path, headers={"Host": "rebound.example.com", "Accept-Language": "en"})).status_code == 403
     assert 900 < int(plain.headers["Cache-Control"].split(",")[0].removeprefix("max-age=")) <= 1000
     assert (await web.get(path, headers={"If-None-Match": plain.headers["ETag"]})).status_code == 304
     assert (await web.get(path, params={"jti": "x"})).status_code == 501

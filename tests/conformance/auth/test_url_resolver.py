@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import AsyncIterator
 from typing import Any
@@ -70,6 +71,16 @@ async def test_expired_account_is_refetched(server_kind: ServerKind, dial: Dial,
             return True
 
         await eventually(can_connect, what="a user of the account")
+
+
+async def test_revocation_at_the_web_server_reaches_a_loaded_account(dial: Dial, web: AccountServer) -> None:
+    """A reload starts the refresh that otherwise comes once a minute."""
+    async with running_server(ServerKind.NATSFLEET, config=config(web)) as server:
+        web.put(APP, account_jwt(APP, OPERATOR))
+        client = await connect_as(server, dial, APP)
+        web.put(APP, account_jwt(APP, OPERATOR, revocations={USER.public: int(time.time()) + 1}))
+        server.signal(signal.SIGHUP)
+        await client.expect_err_and_close("User Authentication Revoked")
 
 
 async def test_exporting_account_is_fetched_once(dial: Dial, web: AccountServer) -> None:

@@ -22,10 +22,10 @@ from services.router.connections.metadata import (
 )
 from services.router.listeners.proxy_protocol import ProxyHeader, ProxyHeaderError, parse_proxy_header
 from services.router.websocket.cookies import cookie_credentials
-from services.router.websocket.origin import origin_policy
 from services.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, upgrade_rules
 from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.identity.nkeys import KeyKind
+from services.shared.wire.origins import origin_policy
 from tests.fuzz.engine import install
 from tests.fuzz.keys import Nkey, encode
 from tests.fuzz.mutations import mutate_binary

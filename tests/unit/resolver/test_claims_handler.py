@@ -124,6 +124,26 @@ def test_delete_reaches_the_server_that_missed_it_and_nothing_brings_the_account
     assert restarted.lookup(ACCOUNT.public) == absent.lookup(ACCOUNT.public) != b""
 
 
+def test_hard_delete_leaves_no_jwt_and_holds_like_a_soft_one(tmp_path: Path) -> None:
+    directory = ResolverDirectory(path=str(tmp_path / "a"), may_delete=True, deletes_files=True)
+    present, absent = make_handler(tmp_path / "a", ClaimsStore(directory)), make_handler(tmp_path / "b")
+    for handler in (present, absent):
+        handler.merge(pack_line(5, "old"))
+    request = delete_request(7)
+    assert not present.delete(request).error
+    assert [path.read_text() for path in (tmp_path / "a").rglob("*") if path.is_file()] == [request]
+
+    restarted = make_handler(tmp_path / "a", ClaimsStore(directory))
+    synchronize(restarted, absent)
+    assert restarted.lookup(ACCOUNT.public) == b""
+    synchronize(absent, restarted)
+    assert absent.lookup(ACCOUNT.public) == b""
+
+    assert restarted.merge(pack_line(8, "new"))
+    assert not make_handler(tmp_path / "a").delete(delete_request(9)).error
+    assert not make_handler(tmp_path / "a").merge(pack_line(8, "new")), "the later, soft delete counts"
+
+
 def test_only_a_current_request_of_the_operator_deletes(tmp_path: Path) -> None:
     handler, line = make_handler(tmp_path), pack_line(5, "kept")
     handler.merge(line)

@@ -46,7 +46,6 @@ def with_pushed_accounts(options: Options, read_stored_jwts: ReadStoredJwts) -> 
     if operators.url and operators.preloads:
         raise ValidationError("resolver preloads only available for writeable resolver types MEM/DIR/CACHE_DIR")
     known = {account.name: account for account in operators.preloads}
-    preloaded = tuple(known)
     path = "" if operators.directory is None else operators.directory.path
     try:
         stored = read_stored_jwts(path)
@@ -64,8 +63,7 @@ def with_pushed_accounts(options: Options, read_stored_jwts: ReadStoredJwts) -> 
             continue
         if account.name not in known or issued_s(known[account.name]) <= issued_s(account):
             known[account.name] = account
-    directory = None if operators.directory is None else replace(operators.directory, preloaded=preloaded)
-    return replace(options, operators=replace(operators, directory=directory, preloads=tuple(known.values())))
+    return replace(options, operators=replace(operators, preloads=tuple(known.values())))
 
 
 def with_changed_accounts(options: Options, tokens: Mapping[str, str]) -> Options:

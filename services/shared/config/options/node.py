@@ -102,7 +102,8 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     """The CA with which a separate monitor verifies the client port's certificate."""
     trusted_proxies: Annotated[tuple[str, ...], Option("trusted_proxies", "fleet.parse_networks", Restart())] = ()
     """The addresses or networks of the [reverse proxies](docs/howto/expose-the-console.md#behind-nginx) whose
-    `X-Forwarded-For` and `X-Forwarded-Proto` headers count."""
+    `X-Forwarded-For` and `X-Forwarded-Proto` headers count. The WebSocket port takes `X-Forwarded-For` from them
+    too."""
     require_login: Annotated[bool, Option("require_login", "boolean", Restart())] = False
     """[Names and statistics need a login](docs/howto/expose-the-console.md#require-a-login) too. It turns `login`
     on."""
@@ -110,6 +111,9 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     """The addresses or networks that may read the monitoring endpoints in spite of `require_login`."""
     scrape_token: Annotated[str, Option("scrape_token", "fleet.parse_token", Restart(style="digest"))] = ""
     """A bearer token with which Prometheus may read them, from any address."""
+    allowed_origins: Annotated[tuple[str, ...], Option("allowed_origins", "fleet.parse_origins", Restart())] = ()
+    """The origins whose [pages may read the HTTP ports](docs/howto/expose-the-console.md#web-pages) besides those on
+    loopback, such as `"https://dash.example.com"`, or `"*"` for all."""
 
     __repr__ = repr_without("scrape_token")
 

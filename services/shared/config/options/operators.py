@@ -24,8 +24,7 @@ class ResolverDirectory(Struct, frozen=True, kw_only=True):
     """Options of a directory resolver (`full` or `cache`).
 
     `deletes_files` enables hard deletes. A `limit` of 0 means unlimited. The directory is synced with another server
-    every `interval_ns` (at most once a second), waiting up to `timeout_ns` for a response. `preloaded` names the
-    accounts that are also in the config file.
+    every `interval_ns` (at most once a second), waiting up to `timeout_ns` for a response.
 
     A cache holds only accounts used on this node. It evicts the least recently used at `limit`, and any unused for
     `ttl_ns` (0 disables the TTL).
@@ -37,7 +36,6 @@ class ResolverDirectory(Struct, frozen=True, kw_only=True):
     limit: int = 0
     interval_ns: int = 60_000_000_000
     timeout_ns: int = 1_900_000_000
-    preloaded: tuple[str, ...] = ()
     is_cache: bool = False
     ttl_ns: int = 0
 

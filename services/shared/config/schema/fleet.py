@@ -163,6 +163,20 @@ def parse_networks(entry: Entry) -> tuple[str, ...]:
         raise entry.error(f'{entry.key} must hold addresses or networks, such as "10.0.0.5" or "10.0.0.0/8"') from None
 
 
+def parse_origins(entry: Entry) -> tuple[str, ...]:
+    from services.shared.wire.origins import ANY_ORIGIN, parse_origin  # Lazy import: rarely needed.
+
+    origins = parse_names(entry, of="an origin's")
+    for text in origins - {ANY_ORIGIN}:
+        try:
+            is_valid = "*" not in parse_origin(text).host
+        except ValueError:
+            is_valid = False
+        if not is_valid:
+            raise entry.error(f'{entry.key} must hold origins such as "https://dash.example.com", or "*"')
+    return tuple(sorted(origins))
+
+
 def parse_console_server(entry: Entry) -> str:
     if "@" in (url := string(entry)):
         raise entry.error("the console's server must have no credentials, because each user logs in with their own")

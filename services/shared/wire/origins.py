@@ -1,4 +1,4 @@
-"""Origin header validation for WebSocket upgrades.
+"""The origins of web pages, and their validation for WebSocket upgrades.
 
 Browsers always send Origin and scripts cannot forge it. Other clients may omit it, so a missing header passes. If both
 `same_origin` and `allowed_origins` are set, both must match. Origins are compared by scheme, lowercase host and port
@@ -13,6 +13,7 @@ from urllib.parse import SplitResult, urlsplit
 from msgspec import Struct
 
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+ANY_ORIGIN: Final = "*"
 
 
 class Origin(Struct, frozen=True, kw_only=True):
