@@ -142,6 +142,8 @@ impl ToPy for mqtt::MqttEvent {
         Self::SubscribeReceived { subscriptions } => instance!(py, mqtt.SubscribeReceived(subscriptions)),
         Self::UnsubscribeReceived { filters } => instance!(py, mqtt.UnsubscribeReceived(filters)),
         Self::SubscriptionsDrained { numbers } => instance!(py, mqtt.SubscriptionsDrained(numbers)),
+        Self::MemberRightsChanged { consumer, denied } => instance!(py, mqtt.MemberRightsChanged(consumer, denied)),
+        Self::MembersRequested { consumer, seq } => instance!(py, mqtt.MembersRequested(consumer, seq)),
         Self::SessionEnded { publishes_will, expiry_s, failure } => instance!(py, mqtt.SessionEnded(publishes_will, expiry_s, failure)),
     } }
 }

@@ -8,7 +8,7 @@ use crate::convert::In;
 use crate::engine::{ForwardingEngine, Message};
 use crate::interface::mqtt::{Grant, MqttSettings, SessionStart};
 
-/// Sends MQTT commands to the forwarding thread. None of them waits.
+/// Sends MQTT commands to the forwarding thread. Only `list_accounts` waits for it.
 #[pyclass(frozen)]
 pub struct MqttEngine {
     engine: Py<ForwardingEngine>,
@@ -62,6 +62,16 @@ impl MqttEngine {
     /// Answers `SubscribeReceived` with an entry per filter, or `UnsubscribeReceived` with none.
     fn apply_change(&self, py: Python<'_>, cid: u64, grants: In<Vec<Option<Grant>>>) {
         self.submit(py, move |engine, now_ns| engine.apply_mqtt_change(cid, &grants.0, now_ns));
+    }
+
+    /// Answers `MembersRequested` with the filters that each member may not read.
+    fn set_members(&self, py: Python<'_>, account: u32, consumer: String, seq: u64, members: Vec<Vec<String>>) {
+        self.submit(py, move |engine, now_ns| engine.set_mqtt_members(account, &consumer, seq, members, now_ns));
+    }
+
+    /// Returns the accounts that have all MQTT streams in the JetStream that this router belongs to.
+    fn list_accounts(&self, py: Python<'_>) -> PyResult<Vec<u32>> {
+        self.engine.borrow(py).query(py, |event_loop| event_loop.engine().list_mqtt_accounts())
     }
 
     /// Publishes a will. `SessionEnded` reports the outcome under `cid`, which must be unused.

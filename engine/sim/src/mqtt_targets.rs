@@ -236,7 +236,9 @@ impl Fuzzer {
                 self.engine.apply_mqtt_change(cid, &grants, self.now_ns);
             }
             MqttEvent::UnsubscribeReceived { .. } => self.engine.apply_mqtt_change(cid, &[], self.now_ns),
-            MqttEvent::SubscriptionsDrained { .. } => {}
+            MqttEvent::SubscriptionsDrained { .. }
+            | MqttEvent::MemberRightsChanged { .. }
+            | MqttEvent::MembersRequested { .. } => {}
             MqttEvent::SessionEnded { .. } => self.sessions -= 1,
         }
     }

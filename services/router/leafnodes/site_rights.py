@@ -30,6 +30,7 @@ from services.shared.wire import errors
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.lines import encode_operation
+from services.shared.wire.mqtt import with_mqtt_copies
 from services.shared.wire.quote import quote
 from services.shared.wire.times import SECOND_NS
 
@@ -142,12 +143,12 @@ def _build_permissions(
         f"$JS.FC.{site}.*.*.*.*",
         # No leafnode gets these live. An account that restricts reads needs them for the mirror.
         *(f"$KV.{name.removeprefix(BUCKET_PREFIX)}.>" for name in grant.mirror if name.startswith(BUCKET_PREFIX)),
-        *grant.subscribe,
+        *with_mqtt_copies(grant.subscribe),
     )
     publish = (
         f"{subjects.format_upward_prefix(site)}.>",
         *_list_mirror_subjects(consumers, hub_scope),
-        *grant.publish,
+        *with_mqtt_copies(grant.publish),
     )
     return Permissions(
         publish=SubjectPermission(allow=publish, deny=_NEVER),

@@ -18,6 +18,8 @@ from services.router.mqtt.records import digest
 from services.router.mqtt.store import IN_FLIGHT
 from services.router.mqtt.subscriptions import SessionSubscriptions
 from services.shared.engine.mqtt import (
+    MemberRightsChanged,
+    MembersRequested,
     MqttEvent,
     SessionEnded,
     SessionRequest,
@@ -138,7 +140,7 @@ class Connection:
                 await self._start(step.request)
             case SessionEnded():
                 await self._end(step)
-            case _ if self._subscriptions is None:
+            case _ if self._subscriptions is None or self._lease is None:
                 return
             case SubscribeReceived():
                 granted = await self._subscriptions.subscribe(step.subscriptions, on_rejected=self._log_rejected)
@@ -148,6 +150,11 @@ class Connection:
                 self._context.mqtt.apply_change(self._cid, ())
             case SubscriptionsDrained():
                 await self._subscriptions.on_drained(step.numbers)
+            case MemberRightsChanged():
+                await self.account.consumers.record_rights(step.consumer, step.denied, fence=self._lease.fence)
+            case MembersRequested():
+                members = await self.account.consumers.list_rights(step.consumer)
+                self._context.mqtt.set_members(self.account.number, step.consumer, step.seq, members)
             case ConsumerDeleted():
                 await self._subscriptions.restore_consumers(step.name)
             case _:

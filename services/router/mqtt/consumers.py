@@ -5,16 +5,20 @@ The sessions of a shared subscription have one consumer. Each has a member recor
 
 from __future__ import annotations
 
-from contextlib import aclosing
+from collections.abc import Sequence
+from contextlib import aclosing, suppress
 from typing import Final
+
+import msgspec
 
 from services.router.jetstream.client import RejectedError
 from services.router.mqtt.client import Client
-from services.router.mqtt.records import Subscription, digest
+from services.router.mqtt.records import Member, Subscription, decode_member, digest
 from services.router.mqtt.store import MEMBERS, Fence, SessionStore
-from services.router.mqtt.streams import MESSAGES, MESSAGES_PREFIX
+from services.router.mqtt.streams import MESSAGES
 from services.shared.engine.mqtt import RequestedSubscription
 from services.shared.net.jetstream import ConsumerInfo
+from services.shared.wire.mqtt import MQTT_MESSAGES_PREFIX
 
 SHARED_PREFIX: Final = "shared_"
 _QOS_BITS: Final = 0x03
@@ -51,8 +55,25 @@ class Consumers:
     async def join(self, subscription: Subscription, *, client_id: str, fence: Fence) -> None:
         """Make the session a user of the subscription's consumer."""
         if subscription.is_shared:
-            await self._store.write(_member(subscription, fence), b"member", fence=fence)
+            await self._store.write(_member(subscription.consumer, fence), msgspec.json.encode(Member()), fence=fence)
         await self.create(subscription, client_id=client_id)
+
+    async def record_rights(self, consumer: str, denied: Sequence[str], *, fence: Fence) -> None:
+        """Store what the session may not read of a shared subscription, unless it has left that."""
+        name, member = _member(consumer, fence), Member(tuple(denied))
+        stored = (await self._store.read(name)).payload
+        if stored and decode_member(stored) != member:
+            with suppress(RejectedError):  # a session must be able to drain a full JetStream
+                await self._store.write(name, msgspec.json.encode(member), fence=fence)
+
+    async def list_rights(self, consumer: str) -> list[tuple[str, ...]]:
+        """Return the different lists of filters that the members of a shared subscription may not read."""
+        rights = set[tuple[str, ...]]()
+        async with aclosing(self._store.read_all(f"{MEMBERS}{consumer}.*")) as members:
+            async for member in members:
+                if member.payload:
+                    rights.add(decode_member(member.payload).denied)
+        return sorted(rights)
 
     async def create(self, subscription: Subscription, *, client_id: str) -> None:
         """Create the consumer, or update it to the current options. An existing one keeps its storage type."""
@@ -74,7 +95,7 @@ class Consumers:
     async def _put(self, subscription: Subscription, *, client_id: str, in_memory: bool) -> None:
         name, settings = subscription.consumer, self._client.settings
         owner = "" if subscription.is_shared else f" of MQTT client {client_id[:_DESCRIPTION_CHARS]}"
-        filters = [MESSAGES_PREFIX + subject for subject in subscription.subjects]
+        filters = [MQTT_MESSAGES_PREFIX + subject for subject in subscription.subjects]
         config = {
             "durable_name": name,
             "description": f"Subscription {subscription.filter[:_DESCRIPTION_CHARS]}{owner}",
@@ -94,7 +115,7 @@ class Consumers:
     async def leave(self, subscription: Subscription, *, fence: Fence) -> None:
         """Delete the subscription's consumer, unless other sessions share it."""
         if subscription.is_shared:
-            await self._store.write(_member(subscription, fence), b"", fence=fence)
+            await self._store.write(_member(subscription.consumer, fence), b"", fence=fence)
             async with aclosing(self._store.read_all(f"{MEMBERS}{subscription.consumer}.*")) as members:
                 async for member in members:
                     if member.payload:
@@ -102,5 +123,5 @@ class Consumers:
         await self._client.delete_consumer(MESSAGES, subscription.consumer, needs_stream=False)
 
 
-def _member(subscription: Subscription, fence: Fence) -> str:
-    return f"{MEMBERS}{subscription.consumer}.{fence.key}"
+def _member(consumer: str, fence: Fence) -> str:
+    return f"{MEMBERS}{consumer}.{fence.key}"

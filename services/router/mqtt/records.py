@@ -83,6 +83,20 @@ class SubscriptionList(Struct, frozen=True, kw_only=True):
     entries: tuple[Subscription, ...] = ()
 
 
+class Member(Struct, frozen=True):
+    """A session's membership in a shared subscription. `denied` has the subject filters that it may not read."""
+
+    denied: tuple[str, ...] = ()
+
+
+def decode_member(payload: bytes) -> Member:
+    """A record that is not JSON says nothing about rights, so its member may read everything."""
+    try:
+        return decode_json(payload, Member)
+    except InvalidJsonError:
+        return Member()
+
+
 class _Versioned(Struct):
     format: int
 

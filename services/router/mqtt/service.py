@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import trio
 from msgspec import Struct
 
+from services.router.jetstream.client import StoreError
 from services.router.lifecycle.core import RouterCore
 from services.router.mqtt.account import Account
 from services.router.mqtt.client import RESPONSE_TAG
@@ -33,6 +35,7 @@ from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 CLOCK_INTERVAL_S: Final = 10.0
+DISCOVERY_INTERVAL_S: Final = 4.0
 _POLL_S: Final = 0.01
 _ADVISORIES: Final = "$JS.EVENT.ADVISORY."
 
@@ -44,7 +47,7 @@ class _Advisory(Struct):
 
 
 class MqttService:
-    """An account's streams are opened for its first MQTT client. Tasks run in `nursery`."""
+    """An account's streams are created for its first MQTT client. Tasks run in `nursery`."""
 
     def __init__(self, core: RouterCore, options: Options, nursery: trio.Nursery) -> None:
         self._core = core
@@ -71,6 +74,7 @@ class MqttService:
         self._by_tag = dict(enumerate(self._handlers.values(), RESPONSE_TAG + 1))
         self.reload(options)
         nursery.start_soon(self._set_clock, name="MQTT clock")
+        nursery.start_soon(self._discover_accounts, name="MQTT accounts")
 
     def reload(self, options: Options) -> None:
         """Apply new options. A session gets them when it next connects or subscribes."""
@@ -144,6 +148,22 @@ class MqttService:
         self._nursery.start_soon(account.sweeper.run_timers, name="MQTT wills and expiry")
         self._nursery.start_soon(account.clock.follow, name="MQTT clock check")
         return account
+
+    async def _discover_accounts(self) -> None:
+        """Follow the stored sessions of accounts that have no client here, because their wills and expiry fall due too."""
+        while True:
+            await trio.sleep(DISCOVERY_INTERVAL_S)
+            for number in self._engine.list_accounts():
+                # The next round tries again.
+                with Boundary(self._core.log, "the stored MQTT sessions of an account"), suppress(StoreError):
+                    await self._follow_account(number)
+
+    async def _follow_account(self, number: int) -> None:
+        if self._core.numbers.name(number) not in self._core.connect_handler.config.directory.accounts:
+            return
+        account = self._accounts.get(number) or self._add_account(number)
+        if not account.store.prefix:
+            await account.open()
 
     async def _set_clock(self) -> None:
         while True:

@@ -13,11 +13,10 @@ from services.shared.config.units import SECOND
 from services.shared.net.jetstream import StreamInfo
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
+from services.shared.wire.mqtt import MQTT_MESSAGES_PREFIX, MQTT_MESSAGES_STREAM, MQTT_RETAINED_PREFIX
 from services.shared.wire.quote import quote
 
 MESSAGES: Final = MQTT_MESSAGES_STREAM
-MESSAGES_PREFIX: Final = "$MQTT.msgs."
 RETAINED: Final = "$MQTT_rmsgs"
 SESSIONS: Final = "$MQTT_sessions"
 STREAMS: Final = (MESSAGES, RETAINED, SESSIONS)
@@ -46,10 +45,10 @@ async def open_streams(client: Client, *, account: str, log: Logger) -> Layout:
     opener = _Opener(client, account, log)
     await opener.open(
         MESSAGES,
-        subject=f"{MESSAGES_PREFIX}>",
+        subject=f"{MQTT_MESSAGES_PREFIX}>",
         initial={"retention": "interest", "duplicate_window": DUPLICATE_WINDOW_NS},
     )
-    await opener.open(RETAINED, subject="$MQTT.rmsgs.>", required=_LAST_PER_SUBJECT)
+    await opener.open(RETAINED, subject=f"{MQTT_RETAINED_PREFIX}>", required=_LAST_PER_SUBJECT)
     subject = f"$MQTT.sessions.{secrets.token_hex(6)}.>"
     match (await opener.open(SESSIONS, subject=subject, required=_LAST_PER_SUBJECT)).config.get("subjects"):
         case [str(existing)] if existing.startswith("$MQTT.sessions.") and existing.endswith(".>"):

@@ -78,6 +78,24 @@ class SubscriptionsDrained(Struct, frozen=True):
     """Their numbers."""
 
 
+class MemberRightsChanged(Struct, frozen=True):
+    """What the client may read of a shared subscription is known, or has changed."""
+
+    consumer: str
+    """The group's consumer."""
+    denied: list[str]
+    """The subject filters whose messages the client does not get."""
+
+
+class MembersRequested(Struct, frozen=True):
+    """No member of a shared subscription has taken a message, so the engine needs to know what they may read."""
+
+    consumer: str
+    """The group's consumer."""
+    seq: int
+    """The answer counts for the messages up to this stream sequence."""
+
+
 class SessionEnded(Struct, frozen=True):
     """The connection is closed, and its last writes to JetStream have ended."""
 
@@ -89,7 +107,15 @@ class SessionEnded(Struct, frozen=True):
     """Why a request to JetStream failed, or empty."""
 
 
-MqttEvent: TypeAlias = SessionRequested | SubscribeReceived | UnsubscribeReceived | SubscriptionsDrained | SessionEnded
+MqttEvent: TypeAlias = (
+    SessionRequested
+    | SubscribeReceived
+    | UnsubscribeReceived
+    | SubscriptionsDrained
+    | MemberRightsChanged
+    | MembersRequested
+    | SessionEnded
+)
 """A step of a session that needs the control plane. A request pauses the input until the control plane responds."""
 
 

@@ -317,7 +317,7 @@ class ForwardingEngine:
 
 @final
 class MqttEngine:
-    """Sends MQTT commands to the forwarding thread. None of them waits."""
+    """Sends MQTT commands to the forwarding thread. Only `list_accounts` waits for it."""
     def __new__(cls, engine: ForwardingEngine) -> MqttEngine: ...
     def configure(self, settings: MqttSettings) -> None: ...
     def set_wall_clock(self, readings_ms: Sequence[int], held_before_ms: int) -> None: ...
@@ -331,6 +331,10 @@ class MqttEngine:
         """Answers `SessionRequested`. To refuse the request, close the connection."""
     def apply_change(self, cid: int, grants: Sequence[Grant | None]) -> None:
         """Answers `SubscribeReceived` with an entry per filter, or `UnsubscribeReceived` with none."""
+    def set_members(self, account: int, consumer: str, seq: int, members: Sequence[Sequence[str]]) -> None:
+        """Answers `MembersRequested` with the filters that each member may not read."""
+    def list_accounts(self) -> list[int]:
+        """Returns the accounts that have all MQTT streams in the JetStream that this router belongs to."""
     def publish_will(self, cid: int, account: int, will_id: int, will: bytes) -> None:
         """Publishes a will. `SessionEnded` reports the outcome under `cid`, which must be unused."""
     def resynchronize(self, account: int) -> None:

@@ -127,3 +127,31 @@ async def test_message_goes_to_a_member_that_may_read_it(mqtt5):
         await trusted.publish_all("jobs/secret", jobs, 1)
         assert sorted(await trusted.payloads(len(jobs))) == jobs
         await limited.expect_nothing()
+
+
+async def test_message_waits_for_an_absent_member_and_is_dropped_only_if_no_member_may_read_it(mqtt5):
+    users = """authorization { users: [
+        { user: producer, password: p }
+        { user: trusted, password: p, permissions { subscribe { deny: "jobs.sealed" } } }
+        { user: limited, password: p, permissions { subscribe { deny: ["jobs.sealed", "jobs.secret"] } } }
+    ] }"""
+    async with (
+        running_server(ServerKind.NATSFLEET, config=mqtt_config() + users + "\nno_auth_user: producer") as server,
+        jetstream_client(server) as js,
+    ):
+        lasting = {"user": "trusted", "password": "p", "clean": False, "SessionExpiryInterval": 600}
+        trusted, limited = await mqtt5(server, "trusted", **lasting), await mqtt5(server, user="limited", password="p")
+        for member in (trusted, limited):
+            await member.subscribe("$share/workers/jobs/+", 1)
+        await trusted.disconnect()
+        producer = await mqtt5(server)
+        for topic in ("secret", "sealed"):
+            await producer.publish(f"jobs/{topic}", topic, 1)
+
+        async def is_later_one_dropped():
+            return "error" in await js.api_unchecked("STREAM.MSG.GET.$MQTT_msgs", seq=2)
+
+        await eventually(is_later_one_dropped, within_s=30)
+        trusted = await mqtt5(server, "trusted", **lasting)
+        assert await trusted.payloads(1) == [b"secret"]
+        await limited.expect_nothing()

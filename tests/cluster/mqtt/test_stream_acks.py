@@ -112,6 +112,47 @@ async def test_stream_has_each_message_once_and_in_order(server, no_ack):
         assert await read_stream(js, name) == payloads
 
 
+async def send_run(device, topic, payloads):
+    """Publish with QoS 1 in one write, and wait for each PUBACK."""
+    numbered = list(enumerate(payloads, 1))
+    await device.send(*(device.publish_packet(topic, payload, qos=1, id=number) for number, payload in numbered))
+    for number, _ in numbered:
+        await device.expect(ack(PUBACK, number))
+
+
+async def test_run_that_no_subscriber_wants_is_offered_to_subscribers_once(server, mqtt5):
+    name, payloads = unique(), [b"%d" % number for number in range(20)]
+    async with jetstream_client(server) as js, raw_mqtt(server) as device:
+        await js.create_stream(name)
+        await device.connect(unique())
+        await send_run(device, f"{name}/a", [b"first"])
+        before = (await js.state("$MQTT_msgs"))["last_seq"]
+        await send_run(device, f"{name}/a", payloads)
+        assert (await js.state("$MQTT_msgs"))["last_seq"] == before + 1
+
+        subscriber = await mqtt5(server)
+        await subscriber.subscribe(f"{name}/a", 1)
+        await send_run(device, f"{name}/a", payloads)
+        assert await subscriber.payloads(len(payloads)) == payloads
+        await subscriber.expect_nothing()
+        assert await read_stream(js, name) == [b"first", *payloads, *payloads]
+
+
+async def test_run_that_only_a_subscriber_behind_a_leafnode_wants_reaches_it_whole(mqtt5):
+    payloads = [b"%d" % number for number in range(20)]
+    async with (
+        leaf_and_hub(node("leaf", domain="edge"), node("hub", domain="hub")) as (leaf, hub),
+        raw_mqtt(leaf) as device,
+    ):
+        subscriber = await mqtt5(hub)
+        await subscriber.subscribe("run", 1)
+        await device.connect("device")
+        await wait_until_linked(leaf, hub)
+        await send_run(device, "other", [b"first"])
+        await send_run(device, "run", payloads)
+        assert await subscriber.payloads(len(payloads)) == payloads
+
+
 async def test_will_reaches_subscribers_although_its_stream_is_full(server, mqtt5):
     name, watcher = unique(), await mqtt5(server)
     async with jetstream_client(server) as js:
@@ -274,6 +315,28 @@ async def test_leafnode_waits_for_no_stream_that_its_message_does_not_reach(mqtt
         await js.wait_for_messages("PLAIN", 2)
         assert [await read_stream(js, name) for name in ("DENIED", "MAPPED", "TARGET")] == [[], [], [b"m"]]
         assert await read_stream(js, "PLAIN") == [b"m", b"end"]
+
+
+async def test_leafnode_waits_for_the_streams_behind_the_mappings_and_imports_of_its_hub(mqtt5):
+    async with (
+        leaf_and_hub(LEAFNODE, HUB + IMPORTS + "\nno_auth_user: device\n") as (leaf, hub),
+        jetstream_client(hub, "device") as own,
+        jetstream_client(hub, "books") as books,
+        connected_client(hub) as service,
+    ):
+        await own.create_stream("SALES", subjects=["sales.*"], max_msg_size=200)
+        await books.create_stream("BOOKED", subjects=["booked.*"], max_msgs=3, discard="new")
+        await service.subscribe("sales.*")
+        await wait_until_linked(leaf, hub)
+        device, large = await mqtt5(leaf), b"m" * 200
+        # Each of the two streams refuses a message that the other one stores.
+        sent = [("old/a", b"1"), ("sales/a", large), ("sales/a", b"3"), ("old/a", b"4")]
+        codes = [await device.publish(topic, payload, 1) for topic, payload in sent]
+        assert codes == [0, QUOTA_EXCEEDED, 0, QUOTA_EXCEEDED]
+        assert await read_stream(own, "SALES") == [b"1", b"3", b"4"]
+        assert await read_stream(books, "BOOKED") == [b"1", large, b"3"]
+        await device.publish("old/a", "end", 0)
+        assert [(await service.expect_message()).payload for _ in range(3)] == [b"1", b"3", b"end"]
 
 
 async def test_leafnode_with_sessions_of_its_own_does_not_depend_on_the_streams_of_its_hub(mqtt5):

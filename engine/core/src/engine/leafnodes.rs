@@ -205,6 +205,11 @@ impl Engine {
             ..Message::from_routed(slot, from_kind, account_id, p, buffer, &mut scratch)
         };
         let matched = self.match_subject(account_id, subject);
+        if self.is_stored_by_leafnode(slot, p.queues) {
+            return self.without_acking_streams(false, |engine| {
+                engine.deliver_with_imports(&message, matched);
+            });
+        }
         self.deliver_with_imports(&message, matched);
     }
 }

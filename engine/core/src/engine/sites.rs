@@ -13,6 +13,7 @@
 
 use crate::cluster::LOOP_PREFIX;
 use crate::connections::Conn;
+use crate::engine::mqtt::with_copy_headers;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
 use crate::protocol::errors::{self, CloseReason};
@@ -21,7 +22,9 @@ use crate::protocol::site_headers::{sanitize, stalled_subjects};
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::routing::ack_subject;
 use crate::subjects::permissions::Permissions;
-use crate::subjects::reserved::{is_consumer_feedback, is_delivery, is_router_queue, mqtt_original};
+use crate::subjects::reserved::{
+    is_consumer_feedback, is_delivery, is_mqtt_store_request, is_router_queue, mqtt_original,
+};
 use crate::subjects::site::{is_server_subject, SiteSpace};
 use crate::subjects::subject;
 
@@ -134,6 +137,7 @@ impl Engine {
         }
         let room = usize::try_from(conn.admission.payload_max).unwrap_or(usize::MAX).saturating_sub(payload.len());
         let headers = sanitize(block, is_delivery(reply), room);
+        let headers = with_copy_headers(conn, p.subject, block, headers, room);
         if let Some(stalled) = stalled_subjects(&headers).find(|stalled| !is_own_feedback(conn, stalled)) {
             return self.deny_site_message(slot, Denial::Drop(stalled));
         }
@@ -193,6 +197,10 @@ fn check_subject<'a>(
 fn rewrite_reply<'a>(conn: &Conn, p: &RoutedMessage<'a>) -> Result<Option<Vec<u8>>, Denial<'a>> {
     if p.reply.is_empty() {
         return Ok(None);
+    }
+    // The site's sessions must not depend on what the hub's MQTT streams answer.
+    if is_mqtt_store_request(p.subject, p.reply) {
+        return Ok(Some(Vec::new()));
     }
     // The stored subject is dropped from a reply subject that gets the prefix, because no router would remove it.
     let (name, reply) = (conn.site_name(), ack_subject(p.reply));

@@ -55,6 +55,20 @@ pub enum MqttEvent {
         /// Their numbers.
         numbers: Vec<u32>,
     },
+    /// What the client may read of a shared subscription is known, or has changed.
+    MemberRightsChanged {
+        /// The group's consumer.
+        consumer: String,
+        /// The subject filters whose messages the client does not get.
+        denied: Vec<String>,
+    },
+    /// No member of a shared subscription has taken a message, so the engine needs to know what they may read.
+    MembersRequested {
+        /// The group's consumer.
+        consumer: String,
+        /// The answer counts for the messages up to this stream sequence.
+        seq: u64,
+    },
     /// The connection is closed, and its last writes to JetStream have ended.
     SessionEnded {
         /// The will is due, after its delay.

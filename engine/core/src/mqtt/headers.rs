@@ -19,7 +19,7 @@ const START: &[u8] = b"NATS/1.0\r\n";
 
 // nats-server uses these three as well.
 const QOS: &[u8] = b"Nmqtt-Pub";
-const RETAINED_TOPIC: &[u8] = b"Nmqtt-RTopic";
+pub(crate) const RETAINED_TOPIC: &[u8] = b"Nmqtt-RTopic";
 const RETAINED_FLAGS: &[u8] = b"Nmqtt-RFlags";
 /// A checksum of the subject under which the message was stored.
 const STORED: &[u8] = b"Nmqtt-Stored";
@@ -28,7 +28,7 @@ const SESSION: &[u8] = b"Nmqtt-Session";
 const TIME: &[u8] = b"Nmqtt-Time";
 const EXPIRY: &[u8] = b"Nmqtt-Expiry";
 const FORMAT: &[u8] = b"Nmqtt-Format";
-const RESPONSE: &[u8] = b"Nmqtt-Response";
+pub(crate) const RESPONSE: &[u8] = b"Nmqtt-Response";
 const CORRELATION: &[u8] = b"Nmqtt-Correlation";
 const PROPERTY: &[u8] = b"Nmqtt-Property";
 const MEDIA_TYPE: &[u8] = b"Content-Type";
@@ -36,6 +36,8 @@ const MEDIA_TYPE: &[u8] = b"Content-Type";
 const ESCAPED_MEDIA_TYPE: &[u8] = b"Nmqtt-Type";
 /// With this header, a NATS client asks for QoS 1 or 2.
 const REQUESTED_QOS: &[u8] = b"Nmqtt-Qos";
+/// With this header, a stream drops the repetition of a message.
+pub(crate) const MESSAGE_ID: &str = "Nats-Msg-Id";
 /// A service import adds this header.
 const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
 
@@ -128,7 +130,9 @@ impl Block {
 
     pub fn number(&mut self, name: &[u8], value: u64) {
         self.0.extend_from_slice(name);
-        let _ = write!(self.0, ":{value}\r\n"); // writing to a Vec cannot fail
+        self.0.push(b':');
+        push_number(&mut self.0, value);
+        self.0.extend_from_slice(b"\r\n");
     }
 
     /// Names the response topic, if the reply subject does not.

@@ -7,7 +7,7 @@ use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 use crate::protocol::trace_headers::{is_empty_block, with_trace_disabled, TraceHeaders};
 
 /// The starts of the names that are removed.
-const REMOVED: [&[u8]; 8] = [
+const REMOVED: [&[u8]; 7] = [
     // A trace publishes its events to a subject that the header names.
     b"Nats-Trace-",
     // An MQTT client responds to the topic that this names.
@@ -18,8 +18,7 @@ const REMOVED: [&[u8]; 8] = [
     // With these, a stream stores, copies, purges or reveals the messages of another subject.
     b"Nats-Schedule",
     b"Nats-Expected-Last-Subject-Sequence-Subject",
-    // These describe the stored copy of an MQTT message, which does not leave the site.
-    b"Nmqtt-Stored",
+    // A nats-server delivers a retained message under the topic that this names.
     b"Nmqtt-RTopic",
 ];
 /// Exceptions that give no rights. They end cycles of sources, and mark the stale answer to a direct get.

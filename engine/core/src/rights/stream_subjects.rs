@@ -94,6 +94,14 @@ impl StreamSubjects {
         self.additions
     }
 
+    /// Returns the accounts in which the subjects of a stream with this name are announced.
+    pub(crate) fn list_accounts(&self, subs: &Subscriptions, stream: &[u8]) -> BTreeSet<u32> {
+        let start = queue_of(stream, b"");
+        let entries =
+            self.subs.range((start.as_slice().into(), 0)..).take_while(|(queue, _)| queue.starts_with(&start));
+        entries.filter_map(|(_, id)| subs.get(*id)).map(|sub| sub.account).collect()
+    }
+
     /// Lists the announcements in `account` under `queue`.
     pub(super) fn list<'a>(&self, subs: &'a Subscriptions, account: u32, queue: &[u8]) -> Vec<&'a Sub> {
         let entries = self.subs.range((queue.into(), 0)..=(queue.into(), u32::MAX));

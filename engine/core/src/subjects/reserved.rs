@@ -23,6 +23,8 @@ pub(crate) const MQTT_MESSAGES_PREFIX: &[u8] = b"$MQTT.msgs.";
 pub(crate) const MQTT_RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
 /// Ends the reply subject with which an MQTT message is stored if no client is left to repeat it, as with a will.
 pub const MQTT_LAST_COPY_SUFFIX: &[u8] = b"-last";
+/// Ends the PubAck for an MQTT session whose message no consumer wants.
+pub const MQTT_UNWANTED_END: &[u8] = br#","consumers":0}"#;
 
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";
@@ -110,6 +112,17 @@ pub(crate) fn api_request(subject: &[u8]) -> Option<&[u8]> {
 #[inline]
 pub(crate) fn mqtt_original(subject: &[u8]) -> Option<&[u8]> {
     subject.strip_prefix(MQTT_MESSAGES_PREFIX).or_else(|| subject.strip_prefix(MQTT_RETAINED_PREFIX))
+}
+
+/// Whether an MQTT session gets the responses to this reply subject. A gateway or a hub may have given it a prefix.
+pub(crate) fn is_mqtt_reply(reply: &[u8]) -> bool {
+    memchr::memmem::find(reply, b"$MQTT.").is_some()
+}
+
+/// Whether a message is the request with which an MQTT session stores a message for subscribers, or retains it.
+#[inline]
+pub fn is_mqtt_store_request(subject: &[u8], reply: &[u8]) -> bool {
+    mqtt_original(subject).is_some() && is_mqtt_reply(reply)
 }
 
 /// Whether a subject is that of a pull request.

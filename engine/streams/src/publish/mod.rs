@@ -25,6 +25,7 @@ pub(crate) use schedules::due_records;
 use natsfleet_core::collections::hash::Rng;
 use natsfleet_core::imports::imported_batch_reply;
 use natsfleet_core::subjects::mapping::Transform;
+use natsfleet_core::subjects::reserved::is_mqtt_store_request;
 
 use crate::api::{compile_transform, ApiError, ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::Reader;
@@ -148,9 +149,13 @@ impl Publisher {
             Admission::Duplicate(seq) => Ok(PublishOutcome::Duplicate(seq)),
             Admission::Accepted(directives) => {
                 let is_counted = directives.payload.is_some() && !contents.lacks_interest(inbound.subject, ctx);
+                let is_unwanted = ctx.is_leader
+                    && is_mqtt_store_request(inbound.subject, inbound.reply)
+                    && contents.lacks_interest(inbound.subject, ctx);
                 let seq = ingest.store_admitted(inbound, &publish_headers, &directives, contents, ctx);
                 Ok(match directives.payload {
                     Some(payload) if is_counted => PublishOutcome::Counted(seq, payload),
+                    _ if is_unwanted => PublishOutcome::Unwanted(seq),
                     _ => PublishOutcome::Stored(seq),
                 })
             }

@@ -1,6 +1,7 @@
 //! Responses to publishers.
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::subjects::reserved::MQTT_UNWANTED_END;
 
 use crate::api::{ApiError, RefusedPublishes, StreamConfig, StreamContext};
 use crate::encoding::headers::PublishHeaders;
@@ -14,6 +15,8 @@ const SUBJECT_BYTES_MAX: usize = 200;
 pub(super) enum PublishOutcome {
     /// Assigned this sequence. An interest stream without a matching consumer does not keep the message.
     Stored(u64),
+    /// Like `Stored`, for an MQTT session, which is told that no consumer wants the subject.
+    Unwanted(u64),
     /// Incremented a counter: the sequence and the new payload. A limit may have removed the message already.
     Counted(u64, Vec<u8>),
     /// A duplicate of the message with this sequence.
@@ -86,6 +89,7 @@ impl PubAckWriter {
                 self.push_ack(out, *seq, format!(r#","duplicate": true,"batch":{id},"count":1}}"#).as_bytes());
             }
             PublishOutcome::Stored(seq) | PublishOutcome::Counted(seq, _) => self.push_ack(out, *seq, b"}"),
+            PublishOutcome::Unwanted(seq) => self.push_ack(out, *seq, MQTT_UNWANTED_END),
             PublishOutcome::Duplicate(seq) => self.push_ack(out, *seq, b",\"duplicate\": true}"),
         });
     }

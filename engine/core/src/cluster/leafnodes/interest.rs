@@ -35,8 +35,8 @@ pub(crate) struct LeafnodeInterest {
     sources: SplitMap<Box<[u8]>, Sources>,
     /// The subscriptions with this or a higher ID are not counted yet. No connection gets anything until all are.
     counted_below: u32,
-    /// The subjects that count without a subscription.
-    implicit: BTreeSet<Box<[u8]>>,
+    /// The keys that count without a subscription.
+    implicit: BTreeSet<(Source, Box<[u8]>)>,
     pub(super) receivers: Receivers,
 }
 
@@ -212,18 +212,21 @@ impl Leafnodes {
             return;
         };
         let Some(table) = &mut state.interest else { return };
-        let mut after = BTreeSet::from([state.loop_subject.clone()]);
-        after.extend(account.mappings.iter().flat_map(|mappings| mappings.sources()).map(Box::from));
-        if let Some(imported) = &account.imported {
-            after.extend(imported.imports.services.iter().map(|service| service.local.clone()));
+        let mut after = BTreeSet::from([(Source::LOCAL, state.loop_subject.clone())]);
+        let mapped = account.mappings.iter().flat_map(|mappings| mappings.sources());
+        let services = account.imported.iter().flat_map(|imported| imported.imports.services.iter());
+        for subject in mapped.chain(services.map(|service| &*service.local)) {
+            after.insert((Source::LOCAL, subject.into()));
+            // A mapping or a service import may lead to an acking stream.
+            after.insert((Source::STREAMS, interest_key(subject, Some(HUB_STREAM_QUEUE)).into()));
         }
         let gateway_prefix = conns.settings().gateways.then_some(GATEWAY_REPLY_PREFIX);
         let prefixes = state.service_reply_prefix.as_deref().into_iter().chain(gateway_prefix);
-        after.extend(prefixes.map(|prefix| [prefix, b">"].concat().into()));
+        after.extend(prefixes.map(|prefix| (Source::LOCAL, [prefix, b">"].concat().into())));
         let before = std::mem::take(&mut table.implicit);
-        let added = after.difference(&before).map(|subject| (subject, 1));
-        for (subject, delta) in added.chain(before.difference(&after).map(|subject| (subject, -1))) {
-            table.adjust(conns, Source::LOCAL, subject, delta);
+        let added = after.difference(&before).map(|entry| (entry, 1));
+        for ((source, key), delta) in added.chain(before.difference(&after).map(|entry| (entry, -1))) {
+            table.adjust(conns, *source, key, delta);
         }
         table.implicit = after;
     }

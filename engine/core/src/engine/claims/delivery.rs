@@ -79,9 +79,7 @@ impl Engine {
     ) -> (u64, bool) {
         let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
         let mut marks: Vec<Mark> = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b"")).collect();
-        let skips_stream = self.claims.skips_acking_streams
-            || mark_of_sibling(message).is_some()
-            || self.is_stored_by_leafnode(message);
+        let skips_stream = self.claims.skips_acking_streams || mark_of_sibling(message).is_some();
         let skipped = if skips_stream { self.find_acking_stream(message.account, message.subject) } else { None };
         marks.extend(skipped.map(|stream| Mark::Not(stream.group)));
         let decided = self.choose_leaders(message, match_id, requester, &marks);
@@ -98,7 +96,7 @@ impl Engine {
         let served_hub = self.find_served_hub(message);
         marks.extend(served_hub.map(|_| Mark::NotForHub));
         let copy_marks = CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream);
-        let skips_link = skipped.is_some() && self.has_no_other_stream(message);
+        let skips_link = skipped.is_some() && self.has_no_other_stream(message.account, message.subject);
         self.claims.marks = Some(copy_marks.skipping_hub_stream(served_hub).skipping_link(skips_link));
         let (receivers, has_services) = self.dispatch(local, message, match_id, requester);
         self.claims.marks = None;
@@ -107,9 +105,9 @@ impl Engine {
 
     /// Returns whether nothing in a jetstream_node can want a message but the stream of its subject. The subjects of an
     /// account's streams do not overlap.
-    fn has_no_other_stream(&self, message: &Message<'_>) -> bool {
-        let has_importers = self.accounts.get(message.account).is_some_and(|account| account.importers.is_some());
-        !has_importers && !message.subject.starts_with(b"$")
+    pub(super) fn has_no_other_stream(&self, account: u32, subject: &[u8]) -> bool {
+        let has_importers = self.accounts.get(account).is_some_and(|account| account.importers.is_some());
+        !has_importers && !subject.starts_with(b"$")
     }
 
     /// Returns the leaders to which this router must take a message, each with the mark of its copy.
@@ -369,25 +367,30 @@ impl Engine {
             };
         }
         let mut targets = MatchResult::default();
+        let mut cached = None;
         if matches!(mark, Mark::For(_)) && self.jetstream.slot() == Some(slot) && !is_direct_get(message.subject) {
-            // A stream import gives the message another account and subject.
-            targets.scope =
-                self.accounts.get(message.account).map(|to| to.subject_scope(message.subject)).unwrap_or_default();
-            self.matcher().add_all(message.account, message.subject, &mut targets);
-            targets.peers.retain(|peer| peer.conn == slot);
+            // A stream import gives the message another account and subject. The caller may hold the ID of a match, so
+            // the cache must not change.
+            let account = self.accounts.get(message.account);
+            cached = account.and_then(|to| to.match_cache.find(message.subject));
+            if cached.is_none() {
+                targets.scope = account.map(|to| to.subject_scope(message.subject)).unwrap_or_default();
+                self.matcher().add_all(message.account, message.subject, &mut targets);
+            }
         } else if let Some((conn, account)) = self.conns.get(slot).zip(self.accounts.get(message.account)) {
             if !conn.denies_export(account.subject_scope(message.subject), message.subject) {
                 add_peer(&mut targets, (slot, conn), (&account.name, message.subject), None);
             }
         }
-        if targets.peers.is_empty() {
-            return self.refuse(WaitingMessage::new(mark, message), Cause::NoReceiver, message.now_ns);
-        }
         let Self { conns, accounts, subs, leafnodes, jetstream, router, line, .. } = self;
         let Some(account) = accounts.get_mut(message.account) else { return };
+        let targets = cached.and_then(|id| account.match_cache.get(id)).unwrap_or(&targets);
+        if !targets.peers.iter().any(|peer| peer.conn == slot) {
+            return self.refuse(WaitingMessage::new(mark, message), Cause::NoReceiver, message.now_ns);
+        }
         let sent =
             Dispatcher::new(conns, subs, leafnodes, jetstream, router, &mut None, line, &mut account.server_traffic)
-                .forward_marked(message, &targets, mark);
+                .forward_marked(message, targets, slot, mark);
         self.count_fan_out(message, &sent);
     }
 

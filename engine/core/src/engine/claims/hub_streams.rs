@@ -1,15 +1,18 @@
 //! Lets a leafnode that keeps its MQTT sessions at its hub send the hub's streams their own copies of a message.
 //!
-//! The hub tells it only which subjects have an acking stream, and finds that stream itself. The other routers of the
-//! leafnode reach the hub through its first one. See `docs/design/messages.md#mqtt`.
+//! The hub tells it only which subjects may lead to an acking stream, and finds the streams itself. The other routers of
+//! the leafnode reach the hub through its first one. See `docs/design/messages.md#mqtt`.
 
 use super::delivery::Cause;
+use super::streams::AckingStream;
 use crate::claims::WaitingMessage;
 use crate::connections::Conn;
 use crate::engine::Engine;
-use crate::protocol::claim::{Mark, HUB_STREAM_QUEUE};
+use crate::mqtt::session::{Branch, Destination, Parts};
+use crate::protocol::claim::{may_have_marks, Mark, HUB_STREAM_QUEUE};
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::{ConnKind, Message};
+use crate::subjects::reserved::is_mqtt_reply;
 
 /// Whether the connection leads to a leafnode whose marks for the hub's streams count.
 fn is_waiting_leafnode(conn: &Conn) -> bool {
@@ -50,12 +53,12 @@ impl Engine {
             return false;
         }
         if !self.send_to_hub_stream(message) {
-            self.refuse(WaitingMessage::new(Mark::ForHub, message), Cause::NoStream, message.now_ns);
+            self.report_no_stream(message);
         }
         true
     }
 
-    /// In a hub: takes a leafnode's copy to the stream that it is for. Returns false if the message is no such copy.
+    /// In a hub: takes a leafnode's copy to the streams that it is for. Returns false if the message is no such copy.
     #[cold]
     pub(in crate::engine) fn pass_from_leafnode(
         &mut self,
@@ -73,21 +76,51 @@ impl Engine {
             now_ns,
             ..Message::from_routed(slot, conn.kind, account, routed, buffer, &mut scratch)
         };
-        // The copy for subscribers loses its mark in a mapping, and then reaches the streams itself.
-        let mappings = self.accounts.get(account).and_then(|entry| entry.mappings.as_deref());
-        let is_mapped = mappings.is_some_and(|mappings| mappings.matches(message.subject));
-        match self.find_acking_stream(account, message.subject) {
-            Some(stream) if !is_mapped => {
-                self.send_to_stream(&message, stream);
-            }
-            _ => self.refuse(WaitingMessage::new(Mark::ForHub, &message), Cause::NoStream, now_ns),
+        let streams = self.list_streams_for(&message);
+        if streams.is_empty() {
+            self.report_no_stream(&message);
+        }
+        for (index, (to, stream)) in streams.iter().enumerate() {
+            // The copy of a QoS 0 message has its client's reply subject.
+            let branch =
+                if is_mqtt_reply(message.reply) { Branch { index, count: streams.len() } } else { Branch::ONLY };
+            let marked = branch.mark(message.reply);
+            let reply = self.import_reply(account, to, &marked, now_ns).map_or(marked, Vec::from);
+            let mut tail = Vec::new();
+            let copy = Message { account: to.account, subject: &to.subject, reply: &reply, ..message };
+            self.send_to_stream(&copy.with_body(message.header_bytes, message.body, &mut tail), *stream);
         }
         true
     }
 
-    /// In a hub: whether a leafnode says that the stream of the message's subject has got a copy of its own.
-    pub(super) fn is_stored_by_leafnode(&self, message: &Message<'_>) -> bool {
-        has_mark(message.queue_filter, Mark::NotForHub) && self.conns.get(message.from).is_some_and(is_waiting_leafnode)
+    /// In a hub: returns the acking streams that a leafnode's message reaches, also through mappings and service imports.
+    fn list_streams_for(&mut self, message: &Message<'_>) -> Vec<(Destination, AckingStream)> {
+        let mapped = self.accounts.map_subject(&mut self.rng, message.account, message.subject.to_vec());
+        let Some(subject) = mapped else { return Vec::new() };
+        let (headers, payload) = message.parts();
+        let parts = Parts { subject: &subject, headers, payload };
+        let mut streams = Vec::new();
+        for to in self.list_stream_destinations((message.from, message.account), parts, !message.reply.is_empty()) {
+            if let Some(stream) = self.find_acking_stream(to.account, &to.subject).filter(|_| !to.is_at_hub) {
+                streams.push((to, stream));
+            }
+        }
+        streams
+    }
+
+    /// Tells the session that waits for a copy, if one does, that the hub has no stream for it.
+    fn report_no_stream(&mut self, copy: &Message<'_>) {
+        if is_mqtt_reply(copy.reply) {
+            self.refuse(WaitingMessage::new(Mark::ForHub, copy), Cause::NoStream, copy.now_ns);
+        }
+    }
+
+    /// In a hub: whether the leafnode `slot` says with a message's queue list that the streams have got copies of their own.
+    #[inline]
+    pub(in crate::engine) fn is_stored_by_leafnode(&self, slot: u32, queues: &[u8]) -> bool {
+        may_have_marks(Some(queues))
+            && has_mark(Some(queues), Mark::NotForHub)
+            && self.conns.get(slot).is_some_and(is_waiting_leafnode)
     }
 
     /// In a leafnode: returns the client ID of the connection behind which the hub's stream has got a copy of its own.

@@ -72,6 +72,20 @@ impl Engine {
         slots
     }
 
+    /// Whether a message on this subject reaches nothing but the acking stream on this node.
+    pub(in crate::engine) fn reaches_only_acking_stream(&mut self, account: u32, subject: &[u8]) -> bool {
+        // The response to an imported request or to one from a gateway needs no subscription.
+        if subject.starts_with(b"_") || !self.has_no_other_stream(account, subject) {
+            return false;
+        }
+        let match_id = self.match_subject(account, subject);
+        let matched = self.accounts.get(account).and_then(|entry| entry.match_cache.get(match_id));
+        let Some(matched) = matched else { return false };
+        let has_subscribers = !(matched.plain.is_empty() && matched.queues.is_empty() && matched.services.is_empty());
+        let stays_in_node = matched.peers.iter().all(|peer| peer.kind == ConnKind::JetStream);
+        !has_subscribers && stays_in_node && self.find_acking_stream(account, subject).is_some()
+    }
+
     /// Calls `publish`, whose message then reaches no acking stream, also in the accounts whose services it imports.
     /// It still reaches that of a hub, unless it `skips_hub`.
     pub(in crate::engine) fn without_acking_streams(&mut self, skips_hub: bool, publish: impl FnOnce(&mut Self)) {

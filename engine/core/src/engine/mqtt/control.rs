@@ -9,7 +9,7 @@ use crate::connections::Admission;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::mqtt::endpoint::Sid;
-use crate::mqtt::session::{Failure, Parts, Session};
+use crate::mqtt::session::{Failure, Parts, Session, MESSAGES_STREAM, RETAINED_STREAM, SESSIONS_STREAM};
 use crate::mqtt::{Grant, MqttSettings, StoreSettings};
 use crate::protocol::publisher_header::Stamp;
 use crate::protocol::{ConnKind, ConnectOptions, NO_RESPONDERS};
@@ -87,6 +87,21 @@ impl Engine {
     /// Completes a `Subscribe` event with an entry for each of its filters, or an `Unsubscribe` event with none.
     pub fn apply_mqtt_change(&mut self, cid: u64, grants: &[Option<Grant>], now_ns: u64) {
         self.with_session(cid, now_ns, |session, host| session.apply_change(host, grants));
+    }
+
+    /// Completes a `MembersRequested` event. `members` has, for each member, the filters that it may not read.
+    pub fn set_mqtt_members(&mut self, account: u32, consumer: &str, seq: u64, members: Vec<Vec<String>>, now_ns: u64) {
+        self.mqtt.groups.set_members(account, consumer.as_bytes(), (seq, members), now_ns);
+    }
+
+    /// Returns the accounts all of whose MQTT streams have been announced to this router.
+    pub fn list_mqtt_accounts(&self) -> Vec<u32> {
+        let list = |stream: &str| self.stream_subjects.list_accounts(&self.subs, stream.as_bytes());
+        let (messages, retained) = (list(MESSAGES_STREAM), list(RETAINED_STREAM));
+        list(SESSIONS_STREAM)
+            .into_iter()
+            .filter(|account| messages.contains(account) && retained.contains(account))
+            .collect()
     }
 
     /// Publishes the will of a `Requested` event. `Ended` reports the outcome under `cid`, which must be unused. Calls

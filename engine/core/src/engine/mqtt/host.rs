@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::groups::Readers;
 use super::{Entry, Store};
 use crate::connections::Conn;
 use crate::engine::Engine;
@@ -140,10 +141,17 @@ impl Host for SessionHost<'_> {
     }
 
     fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8], skips_hub: bool) {
+        if reply.is_empty() && self.engine.reaches_only_acking_stream(self.account, message.subject) {
+            return;
+        }
         let (slot, now_ns) = (self.slot.unwrap_or(self.store.slot), self.now_ns);
         self.engine.without_acking_streams(skips_hub, |engine| {
             engine.publish_parts(slot, message, reply, now_ns);
         });
+    }
+
+    fn is_stored_elsewhere(&self, subject: &[u8]) -> bool {
+        self.engine.is_stored_elsewhere(self.account, subject)
     }
 
     fn announced_streams(&self) -> u64 {
@@ -192,6 +200,24 @@ impl Host for SessionHost<'_> {
     fn may_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let permissions = self.conn().and_then(|conn| conn.admission.permissions.as_ref());
         permissions.is_none_or(|permissions| permissions.can_subscribe(subject, queue))
+    }
+
+    fn list_denied(&self, filter: &[u8], queue: Option<&[u8]>) -> Vec<String> {
+        let permissions = self.conn().and_then(|conn| conn.admission.permissions.as_ref());
+        let denied = permissions.map(|permissions| permissions.list_withheld(filter, queue)).unwrap_or_default();
+        denied.into_iter().map(|filter| String::from_utf8_lossy(filter).into_owned()).collect()
+    }
+
+    fn note_declined(&mut self, consumer: &[u8], seq: u64) {
+        self.engine.mqtt.groups.note_declined(self.account, consumer, seq, self.now_ns);
+    }
+
+    fn is_denied_to_all(&mut self, consumer: &[u8], seq: u64, subject: &[u8]) -> bool {
+        let readers = self.engine.mqtt.groups.find_readers(self.account, consumer, (seq, subject), self.now_ns);
+        if let Readers::Unknown { request: Some(seq) } = readers {
+            self.emit(MqttEvent::MembersRequested { consumer: String::from_utf8_lossy(consumer).into_owned(), seq });
+        }
+        matches!(readers, Readers::None)
     }
 
     fn report_violation(&mut self, subject: &[u8], queue: Option<&[u8]>) {

@@ -6,17 +6,23 @@
 mod clock;
 mod connect;
 mod control;
+mod groups;
 mod host;
 mod input;
 mod publish;
+mod site_copies;
 mod user_streams;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
 
+use foldhash::fast::FixedState;
+
 use self::connect::Handshake;
+use self::groups::Groups;
 use self::host::SessionHost;
+pub(super) use self::site_copies::with_copy_headers;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::mqtt::endpoint::{Arrival, Format, Phase, Sid};
@@ -60,15 +66,16 @@ struct Entry {
 pub(super) struct Mqtt {
     settings: Arc<MqttSettings>,
     clock: clock::WallClock,
-    stores: HashMap<u32, Arc<Store>>,
+    stores: HashMap<u32, Arc<Store>, FixedState>,
     /// By account, the connections that stores and the control plane use.
     store_slots: HashMap<u32, u32>,
     /// By client ID of the connection.
-    sessions: HashMap<u64, Box<Entry>>,
+    sessions: HashMap<u64, Box<Entry>, FixedState>,
     /// Sessions that have had input since they were last advanced.
     runnable: Vec<u64>,
     /// An entry is stale unless it matches the session's `timer_ns`.
     timers: BinaryHeap<Reverse<(u64, u64)>>,
+    groups: Groups,
     totals: MqttTotals,
     /// Reused for the subject of a publish.
     subject: Vec<u8>,

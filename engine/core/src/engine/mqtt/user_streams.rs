@@ -4,14 +4,17 @@ use crate::engine::Engine;
 use crate::imports::{PendingResponse, ResponseType};
 use crate::mqtt::session::{Destination, Parts, Sent};
 use crate::protocol::{ConnKind, Message};
-use crate::subjects::reserved::is_api;
+use crate::rights::may_hide_stream;
+use crate::subjects::reserved::{is_api, MQTT_MESSAGES_PREFIX};
 
 /// The search for a message's streams follows this many service imports.
 const SERVICE_IMPORTS_MAX: usize = 1024;
+/// The stream of another account has at least this long to answer. A hub without MQTT clients has no `js_api_timeout`.
+const RESPONSE_NS_MIN: u64 = 5_000_000_000;
 
 impl Engine {
     /// Returns where streams store a message that the connection `slot` publishes in `account`.
-    pub(super) fn list_stream_destinations(
+    pub(in crate::engine) fn list_stream_destinations(
         &mut self,
         (slot, account): (u32, u32),
         message: Parts<'_>,
@@ -77,19 +80,7 @@ impl Engine {
             return if is_sent { Sent::Yes } else { Sent::NoStream };
         }
         let Some(stream) = self.find_acking_stream(to.account, &to.subject) else { return Sent::NoStream };
-        let mut imported_reply = None;
-        if to.account != account && !reply.is_empty() {
-            let response = PendingResponse {
-                responder_account: to.account,
-                account,
-                reply: reply.into(),
-                response_type: ResponseType::Singleton,
-                threshold_ns: self.mqtt.settings.timeout_ns,
-                import: None,
-                sample: None,
-            };
-            imported_reply = Some(self.open_response(response, now_ns).1);
-        }
+        let imported_reply = self.import_reply(account, to, reply, now_ns);
         let reply = imported_reply.as_deref().unwrap_or(reply);
         let has_receiver =
             self.with_copy((slot, to), message, reply, now_ns, |engine, copy| engine.send_to_stream(copy, stream));
@@ -98,6 +89,43 @@ impl Engine {
         } else {
             Sent::NoReceiver
         }
+    }
+
+    /// If a destination is in another account, returns the reply subject there that leads to `reply` in `account`.
+    pub(in crate::engine) fn import_reply(
+        &mut self,
+        account: u32,
+        to: &Destination,
+        reply: &[u8],
+        now_ns: u64,
+    ) -> Option<Box<[u8]>> {
+        if to.account == account || reply.is_empty() {
+            return None;
+        }
+        let response = PendingResponse {
+            responder_account: to.account,
+            account,
+            reply: reply.into(),
+            response_type: ResponseType::Singleton,
+            threshold_ns: self.mqtt.settings.timeout_ns.max(RESPONSE_NS_MIN),
+            import: None,
+            sample: None,
+        };
+        Some(self.open_response(response, now_ns).1)
+    }
+
+    /// Whether the copy for the subscribers of `subject` may reach a stream of another account or another JetStream.
+    pub(super) fn is_stored_elsewhere(&self, account_id: u32, subject: &[u8]) -> bool {
+        let Some(account) = self.accounts.get(account_id) else { return true };
+        let stored = [MQTT_MESSAGES_PREFIX, subject].concat();
+        let mut is_imported = !self.list_service_imports(account_id, &stored).is_empty();
+        self.accounts.for_each_importer(account_id, &stored, |_, _| is_imported = true);
+        is_imported
+            || self.subs.any_match(account, &stored, |sub| {
+                let Some(conn) = self.conns.get(sub.conn) else { return false };
+                let is_foreign_route = conn.kind == ConnKind::Route && !conn.admission.natsfleet;
+                is_foreign_route || may_hide_stream(conn, sub.origin.is_some(), &sub.subject, sub.queue.as_deref())
+            })
     }
 
     /// Calls `send` with the message as the store connection `slot` would publish it at a destination.

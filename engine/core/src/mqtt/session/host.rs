@@ -38,6 +38,35 @@ pub(crate) enum Sent {
     NoStream,
 }
 
+/// One of the streams that a hub has passed a copy on to. The hub adds it to the reply subject if there are several.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Branch {
+    pub index: usize,
+    pub count: usize,
+}
+
+impl Branch {
+    pub const ONLY: Self = Self { index: 0, count: 1 };
+
+    /// Returns the reply subject on which this stream answers.
+    pub fn mark(self, reply: &[u8]) -> Vec<u8> {
+        let mut marked = reply.to_vec();
+        if self != Self::ONLY {
+            marked.extend_from_slice(format!("-{}-{}", self.index, self.count).as_bytes());
+        }
+        marked
+    }
+
+    /// Splits the last token of a reply subject into what it was before `mark`, and the branch.
+    fn split(token: &[u8]) -> Option<(&[u8], Self)> {
+        let mut fields = token.split(|&byte| byte == b'-');
+        let unmarked = fields.next()?;
+        let Some(index) = fields.next() else { return Some((unmarked, Self::ONLY)) };
+        let branch = Self { index: parse_number(index)?, count: parse_number(fields.next()?)? };
+        (branch.index < branch.count).then_some((unmarked, branch))
+    }
+}
+
 /// Identifies a request in its reply subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Token {
@@ -46,7 +75,7 @@ pub(crate) enum Token {
     /// Stores the client's message with this number for subscribers.
     Store(u64),
     /// Stores the client's message with this number in the user's stream at the destination with this index.
-    Stream(u64, u16),
+    Stream(u64, u16, Branch),
     /// Writes this version of the in-flight record.
     Record(u64),
     /// Requeues the pending messages of this subscription.
@@ -62,7 +91,7 @@ impl Token {
         let (kind, number) = match self {
             Self::Retain(number) => (b'r', number),
             Self::Store(number) => (b's', number),
-            Self::Stream(number, index) => (b'u', number << 16 | u64::from(index)),
+            Self::Stream(number, index, _) => (b'u', number << 16 | u64::from(index)),
             Self::Record(version) => (b'w', version),
             Self::Requeue(number) => (b'q', number.into()),
             Self::Ack(id, seq) => (b'a', seq << 16 | u64::from(id)),
@@ -73,12 +102,13 @@ impl Token {
     }
 
     pub fn parse(token: &[u8]) -> Option<Self> {
+        let (token, branch) = Branch::split(token)?;
         let (kind, digits) = token.split_first()?;
         let number: u64 = parse_number(digits)?;
         Some(match kind {
             b'r' => Self::Retain(number),
             b's' => Self::Store(number),
-            b'u' => Self::Stream(number >> 16, number as u16),
+            b'u' => Self::Stream(number >> 16, number as u16, branch),
             b'w' => Self::Record(number),
             b'q' => Self::Requeue(number.try_into().ok()?),
             b'a' => Self::Ack(number as u16, number >> 16),
@@ -122,6 +152,8 @@ pub(crate) trait Host {
     /// Like `publish`, for a message that the streams at its destinations have got already. The hub's stream
     /// gets it unless it `skips_hub`.
     fn publish_to_subscribers(&mut self, message: Parts<'_>, reply: &[u8], skips_hub: bool);
+    /// Whether the copy for the subscribers of `subject` may reach a stream besides the account's own.
+    fn is_stored_elsewhere(&self, subject: &[u8]) -> bool;
     /// Returns a number that grows whenever a subject may have got a stream.
     fn announced_streams(&self) -> u64;
     /// Returns where the user's streams store a message of the client, in its account, through service imports and at a hub.
@@ -134,6 +166,12 @@ pub(crate) trait Host {
     fn set_receiver(&mut self, number: u32, receiver: Option<Receiver>);
 
     fn may_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool;
+    /// Returns the filters whose messages are withheld from a subscription to `filter`.
+    fn list_denied(&self, filter: &[u8], queue: Option<&[u8]>) -> Vec<String>;
+    /// Notes that the client may not read the message `seq` of a shared subscription's consumer.
+    fn note_declined(&mut self, consumer: &[u8], seq: u64);
+    /// Whether it is known that no member of the group may read that message. If that is not known, starts to find out.
+    fn is_denied_to_all(&mut self, consumer: &[u8], seq: u64, subject: &[u8]) -> bool;
     /// Logs a denied subscription.
     fn report_violation(&mut self, subject: &[u8], queue: Option<&[u8]>);
     /// Lets a user with `allow_responses` publish to a response topic that it has received.

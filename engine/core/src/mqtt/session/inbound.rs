@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::mqtt::codec::properties::MESSAGE_EXPIRY;
 use crate::mqtt::codec::{reason, AckKind, PacketError, Publish, Reader, Version};
-use crate::mqtt::headers::Block;
-use crate::mqtt::session::host::{Host, Parts, Token};
+use crate::mqtt::headers::{Block, MESSAGE_ID};
+use crate::mqtt::session::host::{Branch, Host, Parts, Token};
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::store::{Attempt, Failure, PubAck};
 use crate::mqtt::session::stream_copies::StreamCopies;
@@ -26,7 +26,6 @@ const REJECTION_DELAY_NS: u64 = 250_000_000;
 const ELECTION_DELAY_NS: u64 = 500_000_000;
 /// Room for the `Nats-Msg-Id` header.
 const MESSAGE_ID_BYTES: usize = 52;
-const MESSAGE_ID: &str = "Nats-Msg-Id";
 
 /// A mapped and permitted message, with the headers of its copies.
 pub(crate) struct Message {
@@ -109,7 +108,7 @@ impl Message {
             _ => (MQTT_MESSAGES_PREFIX, &self.stored, Token::Store(number)),
         };
         let message = Parts { subject: &[prefix, &self.subject].concat(), headers, payload: &self.payload };
-        if step == Step::Store || !self.payload.is_empty() {
+        if step != Step::Retain || !self.payload.is_empty() {
             return host.request(message, Some(token));
         }
         // The second delete marker removes itself. The first is for nats-server, whose stream refuses a TTL.
@@ -137,6 +136,8 @@ struct Item {
     version: u64,
     /// The client has sent this QoS 2 message before.
     is_resent: bool,
+    /// The stream for subscribers has the message, or does not need it.
+    is_stored: bool,
     awaits_response: bool,
     error: Option<String>,
     copies: StreamCopies,
@@ -151,16 +152,20 @@ impl Item {
         // Nothing waits for a QoS 0 message, which is only here to keep its place among the others.
         let needs_answer = self.qos > 0;
         let has_receiver = self.copies.send(host, needs_answer, |host, index, to| {
-            let reply = if needs_answer { host.inbox(Token::Stream(number, index)) } else { message.reply.to_vec() };
+            let reply = if needs_answer {
+                host.inbox(Token::Stream(number, index, Branch::ONLY))
+            } else {
+                message.reply.to_vec()
+            };
             host.send_to_stream(to, copy, &reply)
         });
         self.awaits_response = self.copies.is_awaited();
         has_receiver && needs_answer
     }
 
-    fn on_answer(&mut self, host: &mut impl Host, index: u16, headers: &[u8], payload: &[u8]) {
+    fn on_answer(&mut self, host: &mut impl Host, (index, branch): (u16, Branch), headers: &[u8], payload: &[u8]) {
         let response = PubAck::parse_sole(headers, payload);
-        if response == PubAck::Ignored || !self.copies.on_answer(index) {
+        if response == PubAck::Ignored || !self.copies.on_answer(index, branch) {
             return;
         }
         if let PubAck::Rejected(error) = response {
@@ -179,6 +184,8 @@ enum Step {
     /// The user's streams come first, so that a message which they refuse reaches no subscriber.
     Streams,
     Retain,
+    /// Stores the first of several messages on one subject. If no consumer wants it, none wants the others.
+    Probe,
     Store,
     /// Streams that were announced during the other steps, as after a restart of the jetstream_node.
     LateStreams,
@@ -208,6 +215,8 @@ pub(super) struct Inbound {
     batch: Option<Batch>,
     /// The value of [`Host::announced_streams`] when the batch looked for its streams.
     announced_streams: u64,
+    /// No consumer wanted the last message that was stored.
+    is_unwanted: bool,
     /// QoS 2 messages without a PUBREL, with the number in their `Nats-Msg-Id` until they are known to be stored.
     received: BTreeMap<u16, Option<u64>>,
     /// How many of them may be from earlier connections. The client's quota starts anew with each connection.
@@ -253,6 +262,7 @@ impl Inbound {
             message,
             version,
             is_resent,
+            is_stored: false,
             awaits_response: false,
             error: None,
             copies,
@@ -270,17 +280,21 @@ impl Inbound {
     pub fn on_response(&mut self, host: &impl Host, token: Token, response: PubAck) {
         let (number, batch) = match (token, &mut self.batch) {
             (Token::Retain(number), Some(batch)) if batch.step == Step::Retain => (number, batch),
-            (Token::Store(number), Some(batch)) if batch.step == Step::Store => (number, batch),
+            (Token::Store(number), Some(batch)) if matches!(batch.step, Step::Probe | Step::Store) => (number, batch),
             _ => return,
         };
         let item = number.checked_sub(self.first).and_then(|at| self.queue.get_mut(usize::try_from(at).ok()?));
         let Some(item) = item.filter(|item| item.awaits_response) else { return };
         match response {
-            PubAck::Stored { is_duplicate } => {
+            PubAck::Stored { .. } | PubAck::Unwanted => {
                 (item.awaits_response, item.error) = (false, None);
                 batch.unanswered -= 1;
-                // Only a stored message is published, so one that was new to the stream cannot have been.
-                item.is_resent &= is_duplicate || batch.step == Step::Retain;
+                if batch.step != Step::Retain {
+                    item.is_stored = true;
+                    // Only a stored message is published, so one that was new to the stream cannot have been.
+                    item.is_resent &= response == PubAck::Stored { is_duplicate: true };
+                    self.is_unwanted = response == PubAck::Unwanted;
+                }
             }
             PubAck::Rejected(error) => {
                 item.error = Some(error);
@@ -294,7 +308,7 @@ impl Inbound {
     pub fn on_stream_response(
         &mut self,
         host: &mut impl Host,
-        (number, index): (u64, u16),
+        (number, index, branch): (u64, u16, Branch),
         headers: &[u8],
         payload: &[u8],
     ) {
@@ -304,7 +318,7 @@ impl Inbound {
         if headers == NO_STREAM {
             item.copies.on_absent(index);
         } else {
-            item.on_answer(host, index, headers, payload);
+            item.on_answer(host, (index, branch), headers, payload);
         }
         if item.awaits_response && !item.copies.is_awaited() {
             item.awaits_response = false;
@@ -338,7 +352,9 @@ impl Inbound {
                 Step::Record => self.begin_streams(host, batch.length, Step::Streams),
                 Step::Streams if is_reading && self.queue.iter().take(batch.length).any(is_retained) => break,
                 Step::Streams => self.begin(host, batch.length, Step::Retain),
-                Step::Retain => self.begin(host, batch.length, Step::Store),
+                Step::Retain if self.may_probe(host, batch.length) => self.begin_probe(host, batch.length),
+                Step::Probe if self.is_unwanted => self.batch = Some(Batch { step: Step::Store, ..batch }),
+                Step::Retain | Step::Probe => self.begin(host, batch.length, Step::Store),
                 Step::Store if self.announced_streams != host.announced_streams() => {
                     self.begin_streams(host, batch.length, Step::LateStreams)
                 }
@@ -360,9 +376,31 @@ impl Inbound {
         self.batch = Some(Batch { length, step, unanswered, attempt: Attempt::new(host) });
     }
 
+    /// Whether the batch is a run of QoS 1 messages that probably no subscriber wants. A QoS 2 message must leave its ID
+    /// in the stream in any case.
+    fn may_probe(&self, host: &impl Host, length: usize) -> bool {
+        if !self.is_unwanted || length < 2 {
+            return false;
+        }
+        let Some(first) = self.queue.front().and_then(|item| item.message.as_ref()) else { return false };
+        let is_alike = |item: &Item| {
+            let has_subject = item.message.as_ref().is_some_and(|message| message.subject == first.subject);
+            item.qos == 1 && item.error.is_none() && has_subject
+        };
+        self.queue.iter().take(length).all(is_alike) && !host.is_stored_elsewhere(&first.subject)
+    }
+
+    fn begin_probe(&mut self, host: &impl Host, length: usize) {
+        self.is_unwanted = false;
+        if let Some(first) = self.queue.front_mut() {
+            first.awaits_response = true;
+        }
+        self.batch = Some(Batch { length, step: Step::Probe, unanswered: 1, attempt: Attempt::new(host) });
+    }
+
     fn begin(&mut self, host: &impl Host, length: usize, step: Step) {
         let mut unanswered = 0;
-        for item in self.queue.iter_mut().take(length).filter(|item| item.error.is_none()) {
+        for item in self.queue.iter_mut().take(length).filter(|item| item.error.is_none() && !item.is_stored) {
             let headers =
                 item.message
                     .as_ref()

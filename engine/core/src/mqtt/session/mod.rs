@@ -18,7 +18,7 @@ mod subscriptions;
 
 use self::changes::Change;
 pub(crate) use self::changes::SubscriptionLimits;
-pub(crate) use self::host::{Destination, Host, Parts, Sent, Token};
+pub(crate) use self::host::{Branch, Destination, Host, Parts, Sent, Token};
 use self::inbound::Inbound;
 pub(crate) use self::inbound::{Message, WAITING_MAX};
 use self::outbound::Outbound;
@@ -26,8 +26,8 @@ use self::prepared::{Prepared, Source};
 use self::record::{read_state, Record};
 use self::responses::{Request, Requests};
 use self::retained::RetainedReads;
-pub(crate) use self::store::Failure;
 use self::store::PubAck;
+pub(crate) use self::store::{Failure, MESSAGES_STREAM, RETAINED_STREAM, SESSIONS_STREAM};
 use self::subscriptions::Subscriptions;
 use crate::mqtt::codec::{AckKind, PacketError, Subscribe, SubscriptionOptions};
 use crate::mqtt::endpoint::{Arrival, Outgoing, Receiver, Sid};
@@ -190,7 +190,9 @@ impl Session {
             Token::Retain(_) | Token::Store(_) => {
                 self.inbound.on_response(host, token, PubAck::parse(payload, &host.store().domain))
             }
-            Token::Stream(number, index) => self.inbound.on_stream_response(host, (number, index), headers, payload),
+            Token::Stream(number, index, branch) => {
+                self.inbound.on_stream_response(host, (number, index, branch), headers, payload)
+            }
             Token::Record(version) => self.record.on_response(version, PubAck::parse(payload, &host.store().domain))?,
             _ if self.is_closed => {}
             Token::Requeue(number) => self.subscriptions.on_requeued(host, number, payload),

@@ -5,10 +5,12 @@ use serde_json::Value;
 
 use crate::mqtt::session::host::Host;
 use crate::protocol::error_codes::ErrorCode;
+use crate::subjects::reserved::MQTT_UNWANTED_END;
 
 /// The stream of QoS 1 and 2 messages.
-pub(super) const MESSAGES_STREAM: &str = "$MQTT_msgs";
-pub(super) const RETAINED_STREAM: &str = "$MQTT_rmsgs";
+pub(crate) const MESSAGES_STREAM: &str = "$MQTT_msgs";
+pub(crate) const RETAINED_STREAM: &str = "$MQTT_rmsgs";
+pub(crate) const SESSIONS_STREAM: &str = "$MQTT_sessions";
 /// Followed by a consumer's name.
 pub(super) const DELIVER_PREFIX: &[u8] = b"$MQTT.deliver.";
 
@@ -23,6 +25,8 @@ pub(super) enum PubAck {
     Stored {
         is_duplicate: bool,
     },
+    /// The stream has accepted the message, and has no consumer for its subject.
+    Unwanted,
     /// Errors do not name their domain.
     Rejected(String),
     /// A temporary error, or a PubAck of another domain.
@@ -42,6 +46,7 @@ impl PubAck {
         const DOMAIN: &[u8] = br#""domain":""#;
         let rest = memmem::find(payload, DOMAIN).and_then(|at| payload.get(at + DOMAIN.len()..)).unwrap_or(&[]);
         match rest.split(|&byte| byte == b'"').next() == Some(domain.as_bytes()) {
+            true if payload.ends_with(MQTT_UNWANTED_END) => Self::Unwanted,
             true => Self::Stored { is_duplicate: payload.ends_with(b"true}") },
             false => Self::Ignored,
         }
@@ -111,6 +116,8 @@ mod tests {
         assert_eq!(parse(r#"{"stream":"S","seq":1}"#, "edge"), PubAck::Ignored);
         assert_eq!(parse(r#"{"error":{"code":429,"description":"busy"}}"#, ""), PubAck::Ignored);
         assert_eq!(parse(r#"{"error":{"code":503,"description":"full"}}"#, ""), PubAck::Rejected("full".into()));
+        assert_eq!(parse(r#"{"stream":"S","seq":1,"consumers":0}"#, ""), PubAck::Unwanted);
+        assert_eq!(parse(r#"{"stream":"S","seq":1,"consumers":0}"#, "edge"), PubAck::Ignored);
         assert_eq!(parse("hello", ""), PubAck::Ignored);
     }
 }

@@ -12,14 +12,16 @@ use crate::mqtt::headers::{parse_number, push_number};
 use crate::mqtt::session::host::{Host, Parts, Token};
 use crate::mqtt::session::store::{Attempt, Failure, DELIVER_PREFIX, MESSAGES_STREAM};
 use crate::mqtt::topic::Filter;
-use crate::mqtt::Grant;
+use crate::mqtt::{Grant, MqttEvent};
 use crate::subjects::reserved::REQUEUE;
 
-/// How often a shared subscription delivers a message before a member that may not read it gives it up. Without a limit,
-/// messages that no member may read would fill `max_ack_pending` and stop the group.
-const OFFERS_MAX: u64 = 30;
+/// After this many deliveries, a shared subscription's message is dropped if no member may read it. Such messages would
+/// otherwise fill `max_ack_pending` and stop the group.
+const QUICK_OFFERS_MAX: u64 = 30;
 /// Has the consumer offer a message again after 100 ms.
 const PASS_ON: &[u8] = br#"-NAK {"delay":100000000}"#;
+/// Has it do so after a second.
+const POSTPONE: &[u8] = br#"-NAK {"delay":1000000000}"#;
 
 /// One delivery of a consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub(super) enum Verdict {
     Nak,
     /// The message is for another member of a shared subscription.
     PassOn,
+    /// That member has not taken it for a while.
+    Postpone,
     InProgress,
     Requeue,
 }
@@ -73,13 +77,15 @@ pub(super) struct Subscription {
     flow: Flow,
     /// A subscription that the current user may not have stays in the session, but receives nothing.
     is_permitted: bool,
+    /// What the control plane has last been told that this member of a group may not read.
+    denied: Option<Vec<String>>,
     is_draining: bool,
 }
 
 impl Subscription {
     fn new(filter: Filter, receiver: Receiver, grant: &Grant) -> Self {
         let consumer = grant.consumer.as_bytes().into();
-        Self { filter, receiver, consumer, flow: Flow::Stopped, is_permitted: true, is_draining: false }
+        Self { filter, receiver, consumer, flow: Flow::Stopped, is_permitted: true, denied: None, is_draining: false }
     }
 
     /// Whether the client may receive a message on this subject through the subscription.
@@ -110,6 +116,7 @@ impl Subscription {
             Verdict::Ack => &[],
             Verdict::Nak => &b"-NAK"[..],
             Verdict::PassOn => PASS_ON,
+            Verdict::Postpone => POSTPONE,
             Verdict::InProgress => &b"+WPI"[..],
             Verdict::Requeue => REQUEUE,
         };
@@ -143,6 +150,37 @@ impl Subscription {
         if !self.is_permitted {
             host.report_violation(filter.subject(), group);
             self.stop(host, number);
+        }
+        if self.is_shared() && !self.consumer.is_empty() {
+            self.report_rights(host);
+        }
+    }
+
+    /// Has the control plane record what this member may not read, so that no message waits for it in vain.
+    fn report_rights(&mut self, host: &mut impl Host) {
+        let mut denied = Vec::new();
+        for subject in self.filter.subjects() {
+            match self.is_permitted {
+                true => denied.extend(host.list_denied(subject, self.filter.group())),
+                false => denied.push(String::from_utf8_lossy(subject).into_owned()),
+            }
+        }
+        if self.denied.as_ref() != Some(&denied) {
+            self.denied = Some(denied.clone());
+            let consumer = String::from_utf8_lossy(&self.consumer).into_owned();
+            host.emit(MqttEvent::MemberRightsChanged { consumer, denied });
+        }
+    }
+
+    /// Decides on a message of the group that this member may not read, at its delivery with the number `count`.
+    fn judge_denied(&self, host: &mut impl Host, seq: u64, subject: &[u8], count: u64) -> Verdict {
+        host.note_declined(&self.consumer, seq);
+        if count < QUICK_OFFERS_MAX {
+            Verdict::PassOn
+        } else if host.is_denied_to_all(&self.consumer, seq, subject) {
+            Verdict::Ack
+        } else {
+            Verdict::Postpone
         }
     }
 }
@@ -372,7 +410,8 @@ impl Subscriptions {
     pub fn decline(&self, host: &mut impl Host, delivery: Delivery, subject: &[u8], count: u64) {
         let Some(subscription) = self.get(delivery.number) else { return };
         let is_for_others = subscription.is_shared() && !host.may_subscribe(subject, subscription.filter.group());
-        let verdict = if is_for_others && count < OFFERS_MAX { Verdict::PassOn } else { Verdict::Ack };
+        let verdict =
+            if is_for_others { subscription.judge_denied(host, delivery.seq, subject, count) } else { Verdict::Ack };
         self.respond(host, delivery, verdict, None);
     }
 

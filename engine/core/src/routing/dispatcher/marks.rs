@@ -62,10 +62,16 @@ impl CopyMarks {
 }
 
 impl Dispatcher<'_> {
-    /// Sends a leader's copy to the peers in `targets`.
-    pub(crate) fn forward_marked(mut self, message: &Message<'_>, targets: &MatchResult, mark: Mark) -> FanOut {
+    /// Sends a leader's copy to those peers in `targets` that are behind the connection `slot`.
+    pub(crate) fn forward_marked(
+        mut self,
+        message: &Message<'_>,
+        targets: &MatchResult,
+        slot: u32,
+        mark: Mark,
+    ) -> FanOut {
         let (mark, queue) = (mark.to_string(), is_direct_get(message.subject).then_some(DIRECT_GET_QUEUE));
-        for peer in &targets.peers {
+        for peer in targets.peers.iter().filter(|peer| peer.conn == slot) {
             self.forward(message, targets.peer_prefix(peer), peer, std::iter::once(mark.as_bytes()).chain(queue));
         }
         self.output.flush_if_over_budget();

@@ -4,7 +4,7 @@ use crate::connections::Conn;
 use crate::protocol::Message;
 use crate::routing::ack_subject;
 use crate::routing::dispatcher::Dispatcher;
-use crate::subjects::reserved::is_consumer_feedback;
+use crate::subjects::reserved::{is_consumer_feedback, is_mqtt_store_request};
 use crate::subjects::site::SiteSpace;
 use crate::subjects::sublist::PeerTarget;
 
@@ -27,6 +27,12 @@ impl Dispatcher<'_> {
         // The site parses ack and flow control subjects, so they must have no prefix, not even that of a gateway.
         let plain = message.strip_gateway_reply().filter(|plain| is_consumer_feedback(plain.reply));
         let message = plain.as_ref().unwrap_or(message);
+        // A site could answer in place of the stream that an MQTT session waits for.
+        if is_mqtt_store_request(message.subject, message.reply) {
+            let mut tail = Vec::new();
+            let copy = Message { reply: b"", ..*message }.with_body(message.header_bytes, message.body, &mut tail);
+            return self.forward_frame::<true>(&copy, prefix, peer, queues);
+        }
         let is_forwarded = if message.reply.is_empty() || is_consumer_feedback(message.reply) {
             self.forward_frame::<true>(message, prefix, peer, queues)
         } else {

@@ -220,6 +220,18 @@ impl Permissions {
         })
     }
 
+    /// Returns the filters whose messages a subscription to `filter` does not get.
+    pub(crate) fn list_withheld<'a>(&'a self, filter: &'a [u8], queue: Option<&[u8]>) -> Vec<&'a [u8]> {
+        if !self.can_subscribe(filter, queue) {
+            return vec![filter];
+        }
+        let applies = |entry: &&[u8]| {
+            let denied = self.subscribe_deny.find::<true>(entry, queue);
+            subject::overlap(entry, filter) && (denied.plain || denied.queue)
+        };
+        self.subscribe_deny.subjects().filter(applies).collect()
+    }
+
     /// Returns the subjects of the publish allow list.
     pub(crate) fn publish_filters(&self) -> impl Iterator<Item = &[u8]> {
         allowed_filters(self.publish_allow.as_ref())

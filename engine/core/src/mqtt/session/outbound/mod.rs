@@ -111,6 +111,7 @@ impl Outbound {
             subscriptions.respond(host, delivery, Verdict::Ack, None);
             return false;
         }
+        self.forget_if_replaced(delivery);
         !self.waiting_keys.contains(&delivery.key())
             && self.entry_of(delivery).is_none_or(|(_, entry)| match entry.stage {
                 Stage::Restored => true,

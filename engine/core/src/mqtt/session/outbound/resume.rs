@@ -21,7 +21,7 @@ impl Outbound {
         let entries = self.ids_in_order().into_iter().filter_map(|id| Some((id, self.in_flight.get(&id)?)));
         let entries: Vec<_> = entries.filter(|(_, entry)| entry.qos == 2 || !entry.is_missing).collect();
         out.extend_from_slice(&(entries.len() as u16).to_be_bytes());
-        for (id, entry) in entries {
+        for &(id, entry) in &entries {
             let (number, seq, detail) = match entry.source {
                 Source::Consumer(delivery) => (delivery.number, delivery.seq, delivery.consumer_seq),
                 Source::Retained(retained) => (0, retained.seq, retained.number.into()),
@@ -37,6 +37,10 @@ impl Outbound {
             out.extend_from_slice(&seq.to_be_bytes());
             out.extend_from_slice(&detail.to_be_bytes());
         }
+        for (_, entry) in entries {
+            let time_ns = entry.source.delivery().map_or(0, |delivery| delivery.time_ns);
+            out.extend_from_slice(&time_ns.to_be_bytes());
+        }
     }
 
     pub fn read_state(
@@ -46,14 +50,19 @@ impl Outbound {
         subscriptions: &Subscriptions,
         reads: &mut RetainedReads,
     ) -> Result<(), PacketError> {
+        let mut entries = Vec::new();
         for _ in 0..state.u16()? {
-            let (id, kind) = (state.packet_id()?, state.u8()?);
-            let source = match (state.u32()?, state.u64()?, state.u64()?) {
+            entries.push((state.packet_id()?, state.u8()?, (state.u32()?, state.u64()?, state.u64()?)));
+        }
+        for (id, kind, position) in entries {
+            // A record may end before the timestamps.
+            let time_ns = state.u64().unwrap_or(0);
+            let source = match position {
                 (0, seq @ 1.., number) => {
                     Source::Retained(Retained { number: number as u32, seq, resent_id: Some(id) })
                 }
                 (number, ..) if !subscriptions.has_consumer(number) => Source::Lost,
-                (number, seq, consumer_seq) => Source::Consumer(Delivery { number, seq, consumer_seq, time_ns: 0 }),
+                (number, seq, consumer_seq) => Source::Consumer(Delivery { number, seq, consumer_seq, time_ns }),
             };
             if self.in_flight.contains_key(&id) || source.delivery().is_some_and(|delivery| self.is_in_flight(delivery))
             {
@@ -84,6 +93,16 @@ impl Outbound {
         match self.in_flight.get_mut(&id).filter(|_| subscriptions.is_shared(source.number())) {
             Some(entry) => entry.is_missing = true, // any member of the group may get it
             None => self.resends.push_back(id),
+        }
+    }
+
+    /// Gives up a restored message if its stream has lost it, and has given its sequence to the one now delivered.
+    pub(super) fn forget_if_replaced(&mut self, delivery: Delivery) {
+        let Some((_, entry)) = self.entry_of(delivery) else { return };
+        let is_replaced = entry.source.delivery().is_some_and(|sent| !sent.is_same_message(delivery));
+        if entry.stage == Stage::Restored && is_replaced {
+            entry.source = Source::Lost;
+            self.ids.remove(&delivery.key());
         }
     }
 
