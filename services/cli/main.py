@@ -49,6 +49,8 @@ Usage: natsfleet COMMAND [FLAGS]
                     compare the local node's configuration with its files, or reload it
   edge add|list|revoke|group
                     manage the edge sites of a hub
+  edge status|logs|rollout|trust
+                    watch those sites, and change their settings from the hub
   edge join TOKEN   enrol this machine as an edge site, and run it
   rolling-upgrade compose|systemd|processes
                     change the build, the settings or a secret of a cluster, one node at a time

@@ -207,6 +207,9 @@ def _run(flags: FlagOverrides, invocation: Invocation) -> int:
         options = invocation.adjust(loaded.options)
         _validate_start(options)
     except ConfigError as error:
+        from services.supervisor.site.restart import revert_failed_trial
+
+        revert_failed_trial(str(error))
         return _print_output(build_error_exit(str(error)))
     for warning in loaded.warnings:
         print(warning, file=sys.stderr)

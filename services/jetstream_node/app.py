@@ -28,6 +28,7 @@ from services.shared.process.control import (
     ReloadAck,
     ReloadOutcome,
     ReloadRejections,
+    SendToHub,
     Stop,
     StreamsReady,
     create_logger,
@@ -54,6 +55,7 @@ async def run_standby(channel: ControlChannel, options: Options, problem: str) -
                     ReloadOutcome()
                     | StreamsReady()
                     | ReloadRejections()
+                    | SendToHub()
                     | PrepareStop()
                     | LookupAccount()
                     | AccountLookupDone()

@@ -50,6 +50,7 @@ from services.shared.process.control import (
     ReloadOutcome,
     ReloadRejections,
     RequestReload,
+    SendToHub,
     Stop,
     StreamsReady,
 )
@@ -309,7 +310,14 @@ class JetStreamService:
             case ReloadOutcome():
                 if self._resolver is not None:
                     self._resolver.on_reload_result(command)
-            case StreamsReady() | ReloadRejections() | PrepareStop() | LookupAccount() | AccountLookupDone():
+            case (
+                StreamsReady()
+                | ReloadRejections()
+                | SendToHub()
+                | PrepareStop()
+                | LookupAccount()
+                | AccountLookupDone()
+            ):
                 return
             case _:
                 assert_never(command)

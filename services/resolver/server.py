@@ -34,6 +34,7 @@ from services.shared.process.control import (
     ReloadAck,
     ReloadOutcome,
     ReloadRejections,
+    SendToHub,
     Stop,
     StreamsReady,
 )
@@ -238,7 +239,7 @@ class Resolver:
                 self._activator.on_outcome(command)
             case LookupAccount():
                 self._nursery.start_soon(self._look_up, command.account)
-            case StreamsReady() | ReloadRejections() | PrepareStop() | AccountLookupDone():
+            case StreamsReady() | ReloadRejections() | SendToHub() | PrepareStop() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

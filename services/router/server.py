@@ -38,11 +38,13 @@ from services.shared.process.control import (
     LookupAccount,
     PrepareStop,
     Ready,
+    ReceivedFromHub,
     Reload,
     ReloadAck,
     ReloadOutcome,
     ReloadRejections,
     RequestReload,
+    SendToHub,
     Stop,
     StreamsReady,
 )
@@ -54,6 +56,8 @@ if TYPE_CHECKING:
     from services.router.auth.issuers.service import PreparedIssuer
     from services.router.cluster.shared_accounts import SharedAccounts
     from services.router.edge.service import EdgeService
+    from services.router.edge.settings.hub_channel import HubChannel
+    from services.router.edge.settings.service import SettingsService
     from services.router.edge.template_file import TemplateFile
     from services.router.leafnodes.service import LeafnodeService
     from services.router.listeners.client_listeners import Handshakers
@@ -95,6 +99,8 @@ class Router:
         self._nursery = nursery
         self._mqtt: MqttService | None = None
         self._edge: EdgeService | None = None
+        self._site_settings: SettingsService | None = None
+        self._hub_channel: HubChannel | None = None
         self._template_file: TemplateFile | None = None
         self._shared_accounts: SharedAccounts | None = None
         engine, handler, log = core.engine, core.connect_handler, core.log
@@ -277,16 +283,31 @@ class Router:
         self._system.attach_leafnodes(service)
         service.on_template = self._on_template
         service.on_hub_time = self._roles.report_hub_time
+        if self._plan.options.fleet.template_file and not self._plan.is_separate:
+            from services.router.edge.settings.hub_channel import HubChannel
+
+            self._hub_channel = HubChannel(self._core.engine, self._send, self._core.log)
+            service.takes_settings = lambda: bool(self._config.options.fleet.template_file)
+            service.on_enrolled = self._hub_channel.on_connected
+            service.on_hub_message = self._hub_channel.on_hub_message
 
     def _start_edge(self) -> None:
         service, port = self._dispatcher.leafnodes, self._plan.ports.get(LEAF_LISTENER)
         if self._edge is None and self._config.options.fleet.edge is not None and service is not None and port:
             from services.router.edge.service import EdgeService
+            from services.router.edge.settings.service import SettingsService
 
             handler, peers = service.connect_handler, self._system.peers
             self._edge = EdgeService(
                 self._core, self._config, handler, peers, self._nursery, lookup=self._lookup, port=port
             )
+            self._site_settings = SettingsService(
+                self._core, self._config, self._edge, service, peers, list_routed=self._list_routed
+            )
+            self._site_settings.start(self._nursery)
+
+    def _list_routed(self) -> set[str]:
+        return {peer.info.server_id for peer in self._cluster.peers()}
 
     def _on_template(self, template: JsonObject) -> None:
         if path := self._config.options.fleet.template_file:
@@ -350,6 +371,9 @@ class Router:
                     self._roles.resolver.on_reload_result(command)
             case ReloadRejections():
                 self._system.monitoring.rejections = command
+            case SendToHub():
+                if self._hub_channel is not None:
+                    self._hub_channel.on_supervisor_message(command)
             case StreamsReady():
                 self._opening.on_report(command.opening_accounts)
             case AccountLookupDone():
@@ -380,6 +404,8 @@ class Router:
         self._listeners.apply(handshakers)
         self._leafnodes.apply(leaf_config)
         self._start_edge()
+        if self._site_settings is not None:
+            self._site_settings.on_reload()
         if self._mqtt is not None:
             self._mqtt.reload(options)
         close_unpinned(self._core, self._topology, old=previous, new=options)
@@ -483,6 +509,8 @@ class Router:
         self._send(Failed(text=text))
         self._nursery.cancel_scope.cancel()
 
-    def _send(self, message: Ready | Failed | Finished | ReloadAck | RequestReload | LookupAccount) -> None:
+    def _send(
+        self, message: Ready | Failed | Finished | ReloadAck | RequestReload | LookupAccount | ReceivedFromHub
+    ) -> None:
         if self._channel is not None:
             self._channel.send(message)

@@ -36,6 +36,7 @@ from services.supervisor.reload.result import ReloadFunction
 
 if TYPE_CHECKING:
     from services.shared.process.readiness import RunDir
+    from services.supervisor.site.recent_log import RecentLog
 
 EXIT_FAILED: Final = 1
 EXIT_INTERNAL_ERROR: Final = 70
@@ -85,7 +86,11 @@ def run_node(launch: LaunchConfig) -> int:
         log = LogWriter(options.log, pid=os.getpid(), ident=launch.program, as_json=options.fleet.log_format == "json")
     except LogTargetError as error:
         print(f"{time.strftime('%Y/%m/%d %H:%M:%S')} {error}", file=sys.stderr)
+        from services.supervisor.site.restart import revert_failed_trial
+
+        revert_failed_trial(str(error))
         return EXIT_FAILED
+    recent_log = _keep_recent_log(options, log) if options.fleet.template_file and not launch.is_separate else None
     try:
         node = open_node(
             options,
@@ -99,6 +104,7 @@ def run_node(launch: LaunchConfig) -> int:
         _log_start(log, options, identity=_make_identity(options))
         log.write("FTL", str(error))
         log.close()
+        _end_site(recent_log, code=EXIT_FAILED, wants_restart=False)
         return EXIT_FAILED
     identity = _make_identity(options)
     forked = _fork_roles(node.plan.roles, launch.preforked)
@@ -132,6 +138,8 @@ def run_node(launch: LaunchConfig) -> int:
         log.write(level, text)
     garbage.resume()
     try:
+        if recent_log is not None:
+            loop.serve_hub(recent_log)
         code = loop.run(signals)
         log.write("INF", "Server Exiting..")
     except Exception:
@@ -139,7 +147,32 @@ def run_node(launch: LaunchConfig) -> int:
         _log_traceback(log)
     status_files.close()
     log.close()
+    _end_site(recent_log, code=code, wants_restart=loop.wants_restart)
     return code
+
+
+def _keep_recent_log(options: Options, log: LogWriter) -> RecentLog:
+    from services.shared.config.site_settings import find_site_directory
+    from services.supervisor.site.recent_log import RecentLog
+
+    recent_log = RecentLog(find_site_directory(options))
+    log.on_line = recent_log.add
+    return recent_log
+
+
+def _end_site(recent_log: RecentLog | None, *, code: int, wants_restart: bool) -> None:
+    """An enrolled site starts again instead of returning, if its hub's settings need that or have made it fail."""
+    if recent_log is None:
+        return
+    from services.supervisor.site.restart import restart_node, revert_failed_trial
+
+    recent_log.save()
+    if code == EXIT_INTERNAL_ERROR:
+        return  # Roles may still run, and end only with this process.
+    if code:
+        revert_failed_trial(recent_log.last_fatal)
+    if wants_restart:
+        restart_node()
 
 
 def _fork_roles(roles: Collection[RoleSpec], preforked: Mapping[str, ForkedRole]) -> dict[RoleSpec, ForkedRole]:

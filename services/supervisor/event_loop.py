@@ -12,7 +12,7 @@ import select
 import signal
 import time
 from functools import partial
-from typing import Final, assert_never
+from typing import TYPE_CHECKING, Final, assert_never
 
 from services.shared.process.control import (
     AccountLookupDone,
@@ -25,6 +25,7 @@ from services.shared.process.control import (
     LookupAccount,
     PrepareStop,
     Ready,
+    ReceivedFromHub,
     ReloadAck,
     ReloadOutcome,
     RequestReload,
@@ -57,12 +58,17 @@ from services.supervisor.reload.coordinator import ReloadCoordinator
 from services.supervisor.reload.reloader import Reloader
 from services.supervisor.status_files import StatusFiles
 
+if TYPE_CHECKING:
+    from services.supervisor.site.recent_log import RecentLog
+    from services.supervisor.site.service import SiteService
+
 CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
 """How long a role may keep running after its control channel closes, before it is killed."""
 QUIT_DUMP_SECONDS: Final = 0.5
 EXIT_FAILED: Final = 1
 EXIT_QUIT: Final = 2
 _CLIENT_LISTENERS: Final = (NATS_LISTENER, WEBSOCKET_LISTENER, MQTT_LISTENER, LEAF_LISTENER)
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGUSR2)
 _PEER_LISTENERS: Final = (CLUSTER_LISTENER, GATEWAY_LISTENER)
 
 
@@ -102,6 +108,18 @@ class SupervisorLoop:
         self._shutdown: Shutdown | None = None
         self._exit_code = 0
         self._maintenance: MaintenanceSocket | None = None
+        self._site: SiteService | None = None
+        self.wants_restart = False
+        """Whether the node has stopped in order to start again with other settings from its hub."""
+
+    def serve_hub(self, recent_log: RecentLog) -> None:
+        """Take settings from the hub of this enrolled site, and give it the log."""
+        from services.supervisor.site.service import SiteService
+
+        self._site = SiteService(
+            self._reloads, recent_log, running=self._running, log=self._log, restart_node=self._begin_restart
+        )
+        self._site.trial.start()
 
     def run(self, signals: SignalPipe) -> int:
         """Run until all roles have exited after a shutdown, and return the exit code."""
@@ -159,6 +177,8 @@ class SupervisorLoop:
             timers.append(self._shutdown.next_deadline_ns(frozenset(self._running)))
         elif self._network is not None:
             timers.append(self._network.due_ns)
+        if self._site is not None and self._phase is Phase.SERVING:
+            timers.append(self._site.trial.next_deadline_ns())
         deadlines = [at_ns for at_ns in timers if at_ns is not None]
         if not deadlines:
             return None
@@ -180,6 +200,8 @@ class SupervisorLoop:
                 process.kill_at_ns = None
                 process.kill()
         self._reloads.poll(now_ns)
+        if self._site is not None and self._phase is Phase.SERVING:
+            self._site.trial.poll(now_ns)
         if self._shutdown is None and self._network is not None and now_ns >= self._network.due_ns:
             self._check_network(self._network, now_ns)
         if self._shutdown is not None:
@@ -205,12 +227,19 @@ class SupervisorLoop:
         self._exit_code = EXIT_FAILED
         self._begin_shutdown()
 
+    def _begin_restart(self) -> None:
+        self.wants_restart = True
+        self._begin_shutdown()
+
     # Signals
 
     def _on_signal(self, signum: int) -> None:
         line = format_trapped_line(signum)
         if line is not None:
             self._log.write("INF", line)
+        if self._site is not None and signum in _STOP_SIGNALS:
+            self.wants_restart = False
+            self._site.trial.stop()
         action = decide_action(signum, self._phase, in_phase_ns=time.monotonic_ns() - self._phase_since_ns)
         match action:
             case SignalAction.REAP:
@@ -321,6 +350,9 @@ class SupervisorLoop:
                 self._end_lame_duck_if_finished()
             case RequestReload():
                 self._reloads.reload(partial(self._report_reload, process.spec.name, record.request_id))
+            case ReceivedFromHub():
+                if self._site is not None and self._phase is Phase.SERVING:
+                    self._site.on_message(record.message)
             case ApplyJwts():
                 self._reloads.update_accounts(
                     record, partial(self._report_reload, process.spec.name, record.request_id)
@@ -360,6 +392,8 @@ class SupervisorLoop:
             name, pid=process.pid, ports={**ports, **record.ports}, since=_now(), problem=record.problem
         )
         self._reloads.on_role_ready(process)
+        if self._site is not None and process.spec.number:
+            self._site.trial.report()
         if process.incarnation > 0:
             self._log.write("INF", f"Role {name} is ready again (pid {process.pid})")
         if JETSTREAM in process.spec.needs:
@@ -371,6 +405,8 @@ class SupervisorLoop:
         for level, text in ready_lines(options, self._node.plan, addresses=self._node.addresses):
             self._log.write(level, text)
         self._status_files.write_ports_file(options.ports_file_dir)
+        if self._site is not None:
+            self._site.trial.on_node_ready()
 
     def _essential_roles_ready(self) -> bool:
         return all(

@@ -71,9 +71,11 @@ def collect_site_metrics(router: RouterReport, limit: ObjectLimit, now_s: float)
         "4 disconnected, 5 unsent messages near max_age."
     )
     yield gauge("natsfleet_site_trouble", help_text, [(row.labels, int(row.trouble)) for row in rows])
+    invited = [({"account": each.account, "remote": each.name}, 1) for each in router.invited_leafnodes]
+    yield gauge("natsfleet_site_invited", "1 for each site that has been added, and can still join.", invited)
     rows = limit.select(rows, lambda row: row.trouble != Trouble.NONE, kind="site").kept
-    versions = [({**row.labels, "version": row.site.version}, 1) for row in rows]
-    yield gauge("natsfleet_site_info", "A site's version; always 1.", versions)
+    versions = [({**row.labels, "version": row.site.version}, 1) for row in rows if row.site.version]
+    yield gauge("natsfleet_site_info", "A site's version, once it is known; always 1.", versions)
     changes = [(row.labels, row.site.since_s) for row in rows]
     yield gauge("natsfleet_site_change_time_seconds", "Unix time at which a site connected or disconnected.", changes)
     reported = [(row.labels, row.site.status, age_backlogs(row.site, now_s)) for row in rows if row.site.status]

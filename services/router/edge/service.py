@@ -33,7 +33,7 @@ from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.ticks import find_next_tick
 from services.shared.system import enrolment
 from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse
-from services.shared.system.reports import Enrolment
+from services.shared.system.reports import Enrolment, InvitedSite
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About
 from services.shared.wire import errors
@@ -99,7 +99,7 @@ class EdgeService:
         self._changed = trio.Event()
         self._mirror_requests: dict[int, int] = {}
         self._mirror_locks: dict[str, trio.Lock] = {}
-        self._streams = HubStreamProvider(leafnodes, core.log, open_account=self._open_account)
+        self._streams = HubStreamProvider(leafnodes, core.log, open_account=self.open_account)
         self._outage = Outage(
             core.log,
             started="Cannot read the record of edge sites",
@@ -118,9 +118,21 @@ class EdgeService:
         joined = [name for name, each in known.items() if each.joined_s and not each.revoked_s]
         return Enrolment(
             joined=[] if self._leafnodes.policy.edge is None else joined,
+            invited=self._list_invited(),
             revoked=[name for name, each in known.items() if each.revoked_s > since_s],
             unapplied=self._streams.list_unapplied(),
         )
+
+    def _list_invited(self) -> list[InvitedSite]:
+        if self._store is None or self._leafnodes.policy.edge is None:
+            return []
+        now_s = time.time()
+        invited = (each for each in self._store.known.values() if each.find_state(now_s) == "invited")
+        return [InvitedSite(each.name, self._store.account, each.added_s) for each in invited]
+
+    def find_record(self, name: str) -> SiteRecord | None:
+        """Return a site's record as of the last check, which can be a few seconds old."""
+        return None if self._store is None else self._store.known.get(name)
 
     def on_message(self, message: Delivery) -> bool:
         """Return False if the message is for another component."""
@@ -152,7 +164,7 @@ class EdgeService:
             self._store = _Store(self._core, account.name)
         return self._store
 
-    async def _open_account(self) -> SiteAccount:
+    async def open_account(self) -> SiteAccount:
         store = await self._open_store()
         return SiteAccount(store.account, store.client, self._require_edge())
 

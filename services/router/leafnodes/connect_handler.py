@@ -99,6 +99,7 @@ class LeafConnectHandler:
         "duplicates",
         "enrolled",
         "on_connected",
+        "on_site_admitted",
         "on_site_login",
         "payload_limits",
         "policy",
@@ -135,6 +136,7 @@ class LeafConnectHandler:
         """The record with which each connection of an enrolled site has logged in."""
         self.on_site_login: Callable[[SiteLogin], None] | None = None
         """Reads the site's record, and then calls `finish_site_login`."""
+        self.on_site_admitted: Callable[[LeafPeer, SiteRecord, LeafConnect], None] = lambda peer, record, connect: None
         self._on_auth_error = core.connect_handler.on_auth_error
         self.shared_domain = SharedDomain(
             apply=self._set_permissions, offer=self._offer_jetstream, defers=not server.jetstream
@@ -500,6 +502,8 @@ class LeafConnectHandler:
                 f"{peer.log_prefix} - Extending JetStream domain {quote(connect.domain)} to {peer.remote_name}"
             )
         self.shared_domain.leaf_joined(peer.cid, leaf, extends=extends)
+        if peer.cid in self.enrolled:
+            self.on_site_admitted(peer, self.enrolled[peer.cid], connect)
         self.on_connected(peer)
         return None
 

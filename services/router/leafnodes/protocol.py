@@ -87,6 +87,7 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     extends_jetstream: bool = False
     """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
     sends_status: bool = False
+    takes_settings: bool = False
     waits_for_streams: bool = False
     """The leafnode keeps its MQTT sessions at the hub, and asks which subjects the hub's streams store."""
     payload_limit_bytes: int = 0
@@ -165,6 +166,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         traces=reader.integer("protocol") >= TRACING_PROTOCOL,
         extends_jetstream=reader.boolean("extends_jetstream"),
         sends_status=reader.boolean("sends_status"),
+        takes_settings=reader.boolean("takes_settings"),
         waits_for_streams=reader.boolean("waits_for_streams"),
         payload_limit_bytes=_read_limit(reader, "payload_limit"),
     )
@@ -314,6 +316,7 @@ def encode_connect(
     credentials: ConnectCredentials,
     extends_jetstream: bool = False,
     sends_status: bool = False,
+    takes_settings: bool = False,
     waits_for_streams: bool = False,
     payload_limit_bytes: int = 0,
 ) -> bytes:
@@ -338,6 +341,7 @@ def encode_connect(
             "deny_pub": tuple(deny_publish),
             "extends_jetstream": extends_jetstream or None,
             "sends_status": sends_status or None,
+            "takes_settings": takes_settings or None,
             "waits_for_streams": waits_for_streams or None,
             "payload_limit": payload_limit_bytes or None,
             "isolate": isolate,

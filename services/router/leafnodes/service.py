@@ -44,6 +44,7 @@ from services.shared.telemetry.log import About, Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.edge import SITE_USER
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.site_settings import CONTROL_PREFIX
 
 ERROR_CHARS_MAX: Final = 200
 UNNAMED_ACCOUNT: Final = "the hub has not named its account, which a deny rule needs for {{account-hash-leaf-remote()}}"
@@ -82,6 +83,12 @@ class LeafnodeService:
         self.on_status_wanted: Callable[[LeafPeer], None] = lambda hub: None
         self.on_hub_time: Callable[[int], None] = lambda time_ns: None
         self.on_template: Callable[[JsonObject], None] = lambda template: None
+        self.takes_settings: Callable[[], bool] = lambda: False
+        self.on_enrolled: Callable[[int], None] = lambda cid: None
+        """Is given the connection on which this site has logged in with its key, if it takes settings."""
+        self.on_hub_message: Callable[[int, bytes], None] = lambda cid, text: None
+        self.on_site_message: Callable[[int, bytes], None] = lambda cid, text: None
+        self.on_closing: Callable[[int, float], None] = lambda cid, silent_s: None
         self._engine = engine
         self._remotes = config.remotes
         self._log = log
@@ -233,6 +240,7 @@ class LeafnodeService:
             credentials=build_credentials(url, secret, nonce=hub.nonce),
             extends_jetstream=self.connect_handler.extends(remote, hub),
             sends_status=hub.is_natsfleet and not remote.hub,
+            takes_settings=url.user == SITE_USER and self.takes_settings(),
             waits_for_streams=self.connect_handler.waits_for_streams(remote, hub),
             payload_limit_bytes=self.connect_handler.find_payload_limit(remote) if hub.is_natsfleet else 0,
         )
@@ -299,6 +307,8 @@ class LeafnodeService:
                     self.on_status_wanted(peer)
             if info.site_template is not None and any(parse_leaf_url(url).user == SITE_USER for url in remote.urls):
                 self.on_template(info.site_template)
+                if self.takes_settings():
+                    self.on_enrolled(cid)
             if peer.account == self.connect_handler.directory.system_account and self._nursery is not None:
                 self._nursery.start_soon(self._await_offer, cid, info)
         return closed
@@ -330,6 +340,12 @@ class LeafnodeService:
         """Handle INFO. Return False if `cid` is not a leafnode connection."""
         if (peer := self.registry.find(cid)) is None:
             return False
+        if text.startswith(CONTROL_PREFIX):
+            handle = self.on_hub_message if peer.solicited else self.on_site_message
+            with Boundary(self._log, "a message about a site's settings"):
+                handle(cid, text)
+            self._engine.resume_peer(cid)
+            return True
         if not self.connect_handler.sites.on_info(peer, text, time.time()):
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
             return True
@@ -393,6 +409,7 @@ class LeafnodeService:
     def _record_departure(self, peer: LeafPeer, reason: CloseReason) -> None:
         handler, was_silent = self.connect_handler, reason == CloseReason.STALE_CONNECTION
         silent_s = handler.policy.silence_max_ns(websocket=peer.websocket) / 1e9 if was_silent else 0
+        self.on_closing(peer.cid, silent_s)
         handler.sites.on_closed(peer.cid, reason=reason.text, now_s=time.time(), silent_s=silent_s)
 
     def log_prefix(self, cid: int) -> str:

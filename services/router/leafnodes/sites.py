@@ -64,19 +64,34 @@ class Sites:
         self._has_overflowed = False
 
     def on_connected(self, peer: LeafPeer, *, sends_status: bool) -> None:
-        version = make_printable(peer.version, SITE_NAME_CHARS_MAX)
+        # A site that sends a status names its own version there, and must not appear with a second one until then.
+        version = "" if sends_status else make_printable(peer.version, SITE_NAME_CHARS_MAX)
         site = EdgeSite(peer.name, peer.account, peer.ip, "", peer.started_ns / 1e9, nats_version=version)
         self._connections[peer.cid] = _Connection(site, sends_status)
+
+    def find(self, cid: int) -> EdgeSite | None:
+        connection = self._connections.get(cid)
+        return None if connection is None else connection.site
+
+    def set_settings(self, cid: int, settings: str, *, takes_settings: bool) -> None:
+        if (connection := self._connections.get(cid)) is not None:
+            connection.site = replace(connection.site, settings=settings, takes_settings=takes_settings)
+
+    def count_message(self, peer: LeafPeer, now_s: float) -> bool:
+        """Count a message in which a site describes itself. Return False if it sends too many."""
+        connection = self._connections[peer.cid]
+        connection.allowance = min(connection.allowance + max(now_s - connection.counted_s, 0), BURST_MAX) - 1
+        connection.counted_s = now_s
+        if connection.allowance < 0:
+            self._log.error(f"{peer.log_prefix} - The leafnode sends its status too often", About(peer.account))
+        return connection.allowance >= 0
 
     def on_info(self, peer: LeafPeer, text: bytes, now_s: float) -> bool:
         """Take a site's status. Return False if the site sends too many."""
         connection = self._connections.get(peer.cid)
         if connection is None or not connection.sends_status or b'"site_status"' not in text:
             return True
-        connection.allowance = min(connection.allowance + max(now_s - connection.counted_s, 0), BURST_MAX) - 1
-        connection.counted_s = now_s
-        if connection.allowance < 0:
-            self._log.error(f"{peer.log_prefix} - The leafnode sends its status too often", About(peer.account))
+        if not self.count_message(peer, now_s):
             return False
         try:
             connection.site = replace(connection.site, status=parse_status(text), reported_s=now_s, status_error="")

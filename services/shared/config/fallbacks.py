@@ -6,7 +6,7 @@ reading with a warning. The name of this fallback is `NOT_AS_JSON`. It does not 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, NamedTuple, TypeVar
 
 from services.shared.config.drop_ins import overlay
@@ -69,6 +69,10 @@ class ParsedFile:
         self._digested = digested.config
         self._preferred = preferred
         self._literal = literal if isinstance(literal, _Tree) and not _is_same_tree(literal, preferred) else None
+
+    def add_layers(self, layers: Iterable[ConfigMap]) -> None:
+        """Lay these options over the file. The drop-ins still override them."""
+        self._drop_ins[:0] = [_Tree(config, ()) for config in layers]
 
     def load(
         self, build: Callable[[Reading], Result], *, check: Callable[[Result], None], allowed: Container[str] | None

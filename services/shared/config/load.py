@@ -20,7 +20,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.syntax.includes import ReadFile
 
 if TYPE_CHECKING:
-    from services.shared.config.fallbacks import Reading
+    from services.shared.config.fallbacks import ParsedFile, Reading
     from services.shared.config.jwt.pushed_accounts import ReadStoredJwts, StoredJwts
     from services.shared.config.options.tls import TlsOptions
 
@@ -123,15 +123,41 @@ def load_options(
         return listed
 
     read_config, read_referenced = _recording(read_file, files.contents), _recording(read_file, files.referenced)
+    parsed = ParsedFile(flags.config_file, environ=environ, read_file=read_config, find_drop_ins=find_drop_ins)
     load = partial(
-        ParsedFile(flags.config_file, environ=environ, read_file=read_config, find_drop_ins=find_drop_ins).load,
+        parsed.load,
         lambda reading: _build(
             reading, defaults=defaults, flags=flags, read_file=read_referenced, read_stored_jwts=read_stored_jwts
         ),
         check=lambda loaded: check(loaded.options),
+        allowed=allowed_fallbacks,
     )
-    loaded: LoadedConfig = load(allowed=allowed_fallbacks)
+    loaded: LoadedConfig = load()
+    if loaded.options.fleet.template_file:
+        loaded = _add_hub_settings(loaded, parsed, load_again=load, environ=environ, read_file=read_file)
     return replace(loaded, files=replace(files, drop_ins=tuple(listed)))
+
+
+def _add_hub_settings(
+    own: LoadedConfig,
+    parsed: ParsedFile,
+    *,
+    load_again: Callable[[], LoadedConfig],
+    environ: Mapping[str, str],
+    read_file: ReadFile,
+) -> LoadedConfig:
+    """Add what an enrolled site has from its hub. Only the site's `own` options say where that is."""
+    from services.shared.config import site_settings
+    from services.shared.config.settings_policy import parse_settings
+
+    directory = site_settings.find_site_directory(own.options)
+    name = site_settings.TRIAL_FILE if site_settings.TRIAL_VARIABLE in environ else site_settings.CONFIRMED_FILE
+    if (offer := site_settings.read_offer(f"{directory}/{name}", read_file)) is None:
+        return own
+    parsed.add_layers(parse_settings(text, directory=directory) for text in offer.settings.texts)
+    loaded = load_again() if offer.settings.texts else own
+    site_settings.check_accounts(own=own.options, merged=loaded.options)
+    return replace(loaded, options=site_settings.apply_hub_access(loaded.options, offer.settings, read_file))
 
 
 def _recording(read_file: ReadFile, record: dict[str, bytes]) -> ReadFile:

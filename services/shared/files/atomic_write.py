@@ -5,6 +5,7 @@ Checksummed files start with a line holding the SHA-256 of the rest, which is ve
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 
@@ -39,6 +40,10 @@ def write_atomically(path: str, data: bytes, *, syncs_directory: bool = True) ->
     if syncs_directory:
         fsync_directory(os.path.dirname(path))
     return existed
+
+
+def is_disk_full(error: OSError) -> bool:
+    return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 def fsync_directory(path: str) -> None:

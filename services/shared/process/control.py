@@ -29,6 +29,7 @@ from services.shared.telemetry.log import NOTHING, About, Level, Logger
 if TYPE_CHECKING:
     from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.config.options.accounts import AccountOptions
+    from services.shared.wire.site_settings import ToHub, ToSite
 
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
 LOG_PENDING_BYTES_MAX: Final = 1024 * 1024
@@ -137,6 +138,19 @@ class RequestReload(Struct, frozen=True, kw_only=True):
     request_id: int
 
 
+class ReceivedFromHub(Struct, frozen=True, kw_only=True):
+    """Router to supervisor: a message from the hub of this enrolled site."""
+
+    message: ToSite
+
+
+class SendToHub(Struct, frozen=True, kw_only=True):
+    """Supervisor to router: a message for that hub. With `needs_new_link`, only a new connection may carry it."""
+
+    message: ToHub
+    needs_new_link: bool = False
+
+
 class ApplyJwts(Struct, frozen=True, kw_only=True):
     """Resolver to supervisor: apply these JWTs, keyed by account. An empty token removes the account."""
 
@@ -196,6 +210,7 @@ ToRole = (
     | ReloadOutcome
     | StreamsReady
     | ReloadRejections
+    | SendToHub
     | LookupAccount
     | AccountLookupDone
 )
@@ -205,6 +220,7 @@ ToSupervisor = (
     | LogLine
     | LinesDropped
     | RequestReload
+    | ReceivedFromHub
     | ApplyJwts
     | LookupAccount
     | AccountLookupDone

@@ -18,6 +18,7 @@ from services.shared.process.control import (
     Reload,
     ReloadOutcome,
     ReloadRejections,
+    SendToHub,
     Start,
     Stop,
     StreamsReady,
@@ -31,6 +32,7 @@ SupervisorCommand = (
     | ReloadOutcome
     | StreamsReady
     | ReloadRejections
+    | SendToHub
     | LookupAccount
     | AccountLookupDone
 )

@@ -137,6 +137,9 @@ class EdgeSite(msgspec.Struct, frozen=True, omit_defaults=True):
     status_error: str = ""
     """Why the latest status was ignored."""
     lost_s: float = 0
+    settings: str = ""
+    """For an enrolled site, the revision of its settings and how they compare with the hub's."""
+    takes_settings: bool = False
 
     @property
     def is_connected(self) -> bool:
@@ -201,11 +204,20 @@ class UnappliedDeclaration(msgspec.Struct, frozen=True):
     since_s: float
 
 
+class InvitedSite(msgspec.Struct, frozen=True):
+    """A site that was added at `since_s`, and can still join."""
+
+    name: str
+    account: str
+    since_s: float
+
+
 class Enrolment(msgspec.Struct, frozen=True, kw_only=True):
     """What a router knows about the enrolled sites."""
 
     joined: list[str] = []
     """The sites that should be connected."""
+    invited: list[InvitedSite] = []
     revoked: list[str] = []
     """The sites that were revoked so recently that an alert could still miss them."""
     unapplied: list[UnappliedDeclaration] = []
@@ -250,6 +262,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     missing_gateways: list[str] = []
     unreachable_issuers: list[UnreachableIssuer] = []
     expected_leafnodes: list[str] = []
+    invited_leafnodes: list[InvitedSite] = []
     revoked_leafnodes: list[str] = []
     unapplied: list[UnappliedDeclaration] = []
     """The hub's streams for its connected sites that cannot be created."""
@@ -260,7 +273,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_sites(self) -> bool:
-        return bool(self.connected_leafnodes or self.departed_leafnodes)
+        return bool(self.connected_leafnodes or self.departed_leafnodes or self.invited_leafnodes)
 
     @property
     def started_s(self) -> float:

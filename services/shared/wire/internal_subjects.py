@@ -45,6 +45,12 @@ SITES_CHANGED: Final = f"{CLUSTER_PREFIX}LEAFNODES.CHANGED"
 SITES_CONNECTED: Final = f"{CLUSTER_PREFIX}LEAFNODES.CONNECTED"
 """Asks each node for the enrolled sites that are connected to it."""
 
+SITES_SETTINGS_CHANGED: Final = f"{CLUSTER_PREFIX}LEAFNODES.SETTINGS"
+"""The rollout of settings for the enrolled sites has changed."""
+
+SITES_SURVEY: Final = f"{CLUSTER_PREFIX}LEAFNODES.SURVEY"
+"""Asks each node for the settings or the logs of the enrolled sites that are connected to it."""
+
 API_CLAIM: Final = f"{CLUSTER_PREFIX}LEADS"
 """The subject of the meta leader's claim. A stream's leader adds the stream's name, and claims in its account."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from services.shared.config.options.node import LogOptions
@@ -45,6 +46,8 @@ class LogWriter:
     """Writes log lines to the configured target, tagged with `pid` and, for syslog, `ident`."""
 
     def __init__(self, options: LogOptions, *, pid: int, ident: str, as_json: bool = False) -> None:
+        self.on_line: Callable[[Level, str], None] = lambda level, text: None
+        """Is given each line whose level is enabled."""
         self._as_json = as_json
         self._pid = pid
         self._ident = ident
@@ -55,6 +58,7 @@ class LogWriter:
         """Write one line if its level is enabled."""
         if (level == "DBG" and not self._options.debug) or (level == "TRC" and not self._options.trace):
             return
+        self.on_line(level, text)
         if self._as_json and not self._options.log_file and (self._options.remote_syslog or self._options.syslog):
             text = format_json(level=level, text=text, origin=origin, stamp="", pid=self._pid)
         self._target.write(level, text, now_ns=time.time_ns(), origin=origin)

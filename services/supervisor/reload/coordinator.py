@@ -17,7 +17,7 @@ from services.shared.telemetry.log import Level
 from services.supervisor.lifecycle.role_process import RoleProcess
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.reload.reloader import Reloader
-from services.supervisor.reload.result import InternalReloadError, ReloadError, ReloadResult
+from services.supervisor.reload.result import InternalReloadError, ReloadError, ReloadPreview, ReloadResult
 from services.supervisor.status_files import StatusFiles
 
 if TYPE_CHECKING:
@@ -101,6 +101,18 @@ class ReloadCoordinator:
             reloaded = self.reloader.reload(wall_ns=self._wall_ns())
             self._report(replace(self._rejections, reload_error=""))
             self._broadcast(reloaded, requester)
+
+    def preview(self) -> ReloadPreview:
+        """Return what the files have now. Raise ReloadError for any failure."""
+        outcomes: list[ReloadPreview | ReloadError] = []
+        with self._boundary("a reload", on_failure=outcomes.append):
+            outcomes.append(self.reloader.preview())
+        (outcome,) = outcomes
+        if isinstance(outcome, InternalReloadError):
+            self._log_failure("Failed to check the configuration", outcome)
+        if isinstance(outcome, ReloadError):
+            raise outcome
+        return outcome
 
     def on_streams_report(self, *, are_open: bool) -> None:
         """Postpone reloads while the first start serves only some accounts. A new import could lead to a closed stream."""

@@ -20,7 +20,13 @@ from services.shared.config.tls_blocks import list_tls_blocks
 from services.shared.process.garbage import gc_paused
 from services.shared.telemetry.log_stream import LogTargetError
 from services.supervisor.log.writer import LogWriter
-from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult, RestartNeededError
+from services.supervisor.reload.result import (
+    ReloadError,
+    ReloadFunction,
+    ReloadPreview,
+    ReloadResult,
+    RestartNeededError,
+)
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.loaded_accounts import LoadedAccounts
@@ -79,6 +85,15 @@ class Reloader:
         self.replace_options(reloaded.options)
         self._files = reloaded.files
         return reloaded
+
+    def preview(self) -> ReloadPreview:
+        """Load and check the configuration without applying it. Raise ReloadError if the node would not start with it."""
+        try:
+            preview = ReloadPreview(options=self._reload_config(self.options).options, needs_restart=False)
+        except RestartNeededError as error:
+            preview = ReloadPreview(options=error.options, needs_restart=True)
+        self._check_roles(preview.options)
+        return preview
 
     def _check_roles(self, options: Options) -> None:
         """Raise ReloadError if a role would refuse the options, so that no other role applies them."""

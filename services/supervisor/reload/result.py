@@ -85,5 +85,12 @@ class ReloadResult(Struct, frozen=True, kw_only=True):
     files: ConfigFiles = field(default_factory=ConfigFiles)
 
 
+class ReloadPreview(Struct, frozen=True, kw_only=True):
+    """The options that the files have now, and whether only a restart can apply them."""
+
+    options: Options
+    needs_restart: bool
+
+
 ReloadFunction = Callable[[Options], ReloadResult]
 """Rereads the configuration and compares it with the current options. Raises ReloadError."""

@@ -18,7 +18,7 @@ from services.shared.system.enrolment import AddSite
 from services.shared.wire.edge import NAME_CHARS_MAX
 from services.tools.admin import choose_connection
 from services.tools.command import run_command
-from services.tools.edge import hub
+from services.tools.edge import hub, settings_commands
 from services.tools.edge.join import set_up_site
 from services.tools.edge.site_files import SITE_FILE
 from services.tools.tasks import run_async
@@ -30,7 +30,9 @@ LIFETIME_MAX_DAYS: Final = 365
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code. `join` replaces this process with the server."""
     split = arguments.index("--") if "--" in arguments and arguments[0] == "join" else len(arguments)
-    options = build_parser().parse_args(arguments[:split])
+    parser = build_parser()
+    options = parser.parse_args(arguments[:split])
+    settings_commands.check_usage(parser, options)
     program = f"natsfleet edge {options.action}"
     if options.action != "join":
         return run_command(program, lambda: run_async(_manage, options), as_json=options.json)
@@ -49,7 +51,8 @@ def main(arguments: list[str]) -> int:
 def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet edge",
-        "Enrols edge sites. `join` runs at a site. The other actions run beside a node of the hub, or as a system user.",
+        "Enrols and manages edge sites. `join` runs at a site. "
+        "The other actions run beside a node of the hub, or as a system user.",
         example="natsfleet edge add store7 --hub hub.example.com:7422",
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
@@ -103,7 +106,7 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="write the files for a site that runs nats-server, with a key in place of a token",
     )
-    add_action("list", "list the sites and their states", example="--json")
+    settings_commands.add_actions(add_action)
     revoke = add_action("revoke", "disconnect a site, and refuse its key and its token", example="store7")
     revoke.add_argument("name", metavar="NAME", help="the site")
     group = add_action("group", "move a site to another group", example="store7 shops")
@@ -139,8 +142,8 @@ def _parse_lifetime(text: str) -> int:
 
 async def _manage(options: argparse.Namespace) -> Mapping[str, object]:
     async with connect(choose_connection(options, node="")) as client:
-        if options.action == "list":
-            return await hub.list_sites(client)
+        if options.action in settings_commands.ACTIONS:
+            return await settings_commands.run_action(client, options)
         if options.action == "revoke":
             return await hub.revoke_site(client, options.name)
         if options.action == "group":

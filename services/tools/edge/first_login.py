@@ -68,6 +68,8 @@ def _log_in(url: LeafUrl, token: JoinToken, seed: str) -> None:
         signature = base64.urlsafe_b64encode(sign(seed, info.nonce.encode())).decode().rstrip("=")
         login = {"user": SITE_USER, "pass": token.secret, "nkey": public_key(seed), "sig": signature}
         connect = {"version": COMPATIBLE_RELEASE, "name": token.name, "headers": True, **login}
+        # Otherwise the hub would take the site for a nats-server until its server has connected.
+        connect |= {"sends_status": True, "takes_settings": True}
         sock.sendall(f"CONNECT {json.dumps(connect)}\r\n".encode())
         if _read_info(sock, url).site_template is None:
             raise CommandError(f"the server at {url.address} does not enrol sites")

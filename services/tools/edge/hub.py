@@ -6,9 +6,7 @@ import os
 import secrets
 import shlex
 import sys
-import time
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +21,7 @@ from services.shared.system.enrolment import AddSite, HubDetails, SiteRecord, Si
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress
 from services.tools.edge.join_token import JoinToken, encode_token
+from services.tools.edge.settings_client import format_time
 from services.tools.edge.site_files import PLAIN_FILE, write_plain_site
 from services.tools.init.directory import SecretsDirectory
 
@@ -67,7 +66,7 @@ async def add_site(client: Client, request: AddSite) -> Mapping[str, object]:
     secret = secrets.token_urlsafe(SECRET_BYTES)
     response, hub = await _add(client, replace(request, token_sha256=enrolment.hash_secret(secret)))
     token = encode_token(JoinToken(name=request.name, secret=secret, hub=hub))
-    expires, command = _format_time(response.records[0].expires_s), f"natsfleet edge join {token}"
+    expires, command = format_time(response.records[0].expires_s), f"natsfleet edge join {token}"
     _note(f"Run this command at the site. Its token admits one device, until {expires}.\n")
     progress(command)
     return {"name": request.name, "token": token, "command": command, "expires": expires, "warnings": response.warnings}
@@ -101,43 +100,17 @@ async def set_group(client: Client, name: str, group: str) -> Mapping[str, objec
     return {"name": name, "group": group}
 
 
-async def list_sites(client: Client) -> Mapping[str, object]:
+async def read_records(client: Client) -> tuple[list[SiteRecord], list[str]]:
+    """Return each site's record, and the hub's warnings about them."""
     page = await _ask(client, enrolment.ListSites())
     records, warnings = {each.name: each for each in page.records}, set(page.warnings)
     while page.after:
         page = await _ask(client, enrolment.ListSites(page.after))
         records |= {each.name: each for each in page.records}
         warnings.update(page.warnings)
-    for warning in sorted(warnings):
-        _note(f"Warning: {warning}.")
-    connected = (await _ask(client, enrolment.ListConnected())).connected
-    rows = [_describe(records[name], connected.get(name, "")) for name in sorted(records)]
-    table = [_Row("SITE", "STATE", "NODE", "GROUP", "TIME", "KEY"), *rows]
-    cells = [[text or "-" for text in msgspec.structs.astuple(row)[:-1]] for row in table]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
-    progress("\n".join(lines) if rows else "No site has been added.")
-    return {"sites": msgspec.to_builtins(rows)}
+    return list(records.values()), sorted(warnings)
 
 
-class _Row(msgspec.Struct, frozen=True):
-    """`time` is when the site joined or was revoked, or when its token expires."""
-
-    name: str
-    state: str
-    node: str
-    group: str
-    time: str
-    key: str
-
-
-def _describe(record: SiteRecord, node: str) -> _Row:
-    state: str = record.find_state(time.time())
-    if state == "joined":
-        state = "connected" if node else "disconnected"
-    time_s = record.revoked_s or record.joined_s or record.expires_s
-    return _Row(record.name, state, node, record.group, _format_time(time_s) if time_s else "", record.key)
-
-
-def _format_time(time_s: int) -> str:
-    return datetime.fromtimestamp(time_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+async def read_connected(client: Client) -> dict[str, str]:
+    """Return the hub's node for each site that is connected."""
+    return (await _ask(client, enrolment.ListConnected())).connected

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from services.shared.client.errors import CommandError
+from services.shared.files.atomic_write import is_disk_full
 from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind
@@ -14,7 +15,7 @@ from services.shared.system.enrolment import hash_secret
 from services.tools.command import progress
 from services.tools.edge.first_login import try_login
 from services.tools.edge.join_token import decode_token
-from services.tools.edge.site_files import write_site
+from services.tools.edge.site_files import forget_hub_access, write_site
 from services.tools.init.directory import SecretsDirectory
 
 TOKEN_FILE: Final = "join.token"
@@ -50,8 +51,14 @@ def set_up_site(directory: Path, text: str | None) -> str:
         failure = "" if token == earlier else try_login(token, seed)
     except (NkeyError, ValueError) as error:
         raise CommandError(f"cannot use the site's key {directory / key}.nk: {error}") from None
-    write_site(files, directory, token, seed=seed, is_new_token=token != earlier)
+    try:
+        write_site(files, directory, token, seed=seed, is_new_token=token != earlier)
+    except OSError as error:
+        # On a full disk, the site starts with the files of its last start.
+        if token != earlier or not is_disk_full(error):
+            raise
     if text is not None and token != earlier:
+        forget_hub_access(files)
         files.write("site.nk", seed)
         files.write(TOKEN_FILE, text)
         files.remove(*(path.name for path in directory.glob("joining-*.nk")))

@@ -8,10 +8,16 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+import msgspec
+from msgspec.structs import replace
+
+from services.shared.config.site_settings import CONFIRMED_FILE, TRIAL_FILE
 from services.shared.config.site_template import format_template_file
 from services.shared.system.enrolment import HubDetails
 from services.shared.wire.edge import SITE_USER
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.site_settings import Offer
+from services.shared.wire.untrusted_json import decode_json
 from services.tools.edge.join_token import JoinToken
 from services.tools.init.directory import SecretsDirectory, format_config
 
@@ -64,6 +70,20 @@ def write_site(files: SecretsDirectory, directory: Path, token: JoinToken, *, se
     )
     includes = f'include "{HUB_FILE}"\ninclude "{TEMPLATE_FILE}"'
     files.read_or_create(SITE_FILE, lambda: f"# The site's own settings.\n{includes}\n\n{_OWN_SETTINGS}")
+
+
+def forget_hub_access(files: SecretsDirectory) -> None:
+    """Let the addresses and the CAs of a new token count. The other settings stay, so the site keeps its users."""
+    files.remove(TRIAL_FILE)
+    if not files.has(CONFIRMED_FILE):
+        return
+    try:
+        offer = decode_json(files.read(CONFIRMED_FILE).encode(), Offer)
+    except ValueError:
+        files.remove(CONFIRMED_FILE)
+        return
+    offer = replace(offer, settings=replace(offer.settings, urls=[], ca_pem=""))
+    files.write(CONFIRMED_FILE, msgspec.json.encode(offer).decode())
 
 
 def write_plain_site(

@@ -273,6 +273,7 @@ async def test_site_that_runs_nats_server(fleet: Deployment) -> None:
         site = await stack.enter_async_context(running_server(ServerKind.NATS_SERVER, config=config, files=files))
         center, shop = [await stack.enter_async_context(jetstream_client(each)) for each in (fleet["n1"], site)]
         await hub.until_state("shop", "connected")
+        assert (await hub.run("status", "shop"))["settings"] == "unable"
         for command in commands[1:]:
             stream = json.loads((directory / command.split()[-1]).read_text())
             await shop.api(f"STREAM.CREATE.{stream['name']}", **stream)

@@ -12,7 +12,17 @@ from starlette.responses import Response, StreamingResponse
 
 from services.monitor.console.access.gate import Gate
 from services.monitor.console.access.sessions import Credentials, Session
-from services.monitor.console.login import consumers, dead_letters, keys, messages, objects, servers, streams, subjects
+from services.monitor.console.login import (
+    consumers,
+    dead_letters,
+    keys,
+    messages,
+    objects,
+    servers,
+    sites,
+    streams,
+    subjects,
+)
 from services.monitor.console.login.payloads import printable
 from services.monitor.console.login.requests import Change, explain
 from services.monitor.web.responses import HttpResponse
@@ -58,6 +68,7 @@ UserRequest: TypeAlias = (
     | servers.Close
     | servers.Drain
     | servers.Balance
+    | sites.ShowSiteLog
 )
 
 

@@ -14,7 +14,8 @@ from services.shared.client.jetstream import JetStream
 MAINTENANCE_TIMEOUT_S: Final = 120.0
 
 
-async def _send(api: JetStream, subject: str, body: object = None, *, timeout_s: float = 0) -> Response:
+async def ask_server(api: JetStream, subject: str, body: object = None, *, timeout_s: float = 0) -> bytes:
+    """Send a request in the system account, and return the payload of the reply."""
     try:
         reply = await api.client.request(subject, msgspec.json.encode(body or {}), timeout_s=timeout_s)
     except RequestError as error:
@@ -23,7 +24,12 @@ async def _send(api: JetStream, subject: str, body: object = None, *, timeout_s:
         raise CommandError(
             f"the server did not take {subject} ({error}); it needs a user of the system account"
         ) from None
-    return api.decode(api.check(reply.payload, subject), Response)
+    return reply.payload
+
+
+async def _send(api: JetStream, subject: str, body: object = None, *, timeout_s: float = 0) -> Response:
+    reply = await ask_server(api, subject, body, timeout_s=timeout_s)
+    return api.decode(api.check(reply, subject), Response)
 
 
 class MoveMetaLeader(Change, frozen=True, tag="move_meta_leader"):

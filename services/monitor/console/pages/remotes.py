@@ -8,7 +8,7 @@ from services.monitor.console.pages import charts
 from services.monitor.console.pages.connections import close_action, round_trip, subject_list, traffic_facts
 from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
 from services.monitor.console.pages.layout import Cell, Chart, Column, Facts, Page, Section, Table, Tools, Value, link
-from services.monitor.console.pages.sites import describe_site
+from services.monitor.console.pages.sites import describe_site, list_log_actions
 from services.monitor.console.trends.followed import Target
 from services.monitor.system.views import Connection, Gatewayz, Leafz, Peer
 from services.shared.problems.formatting import format_count
@@ -86,7 +86,8 @@ async def leafnode(context: Context) -> Page:
                 "Compression": leaf.compression,
                 "Its own page": server_cell(name) if name in context.seen.servers else "",
             }
-            tools = Tools("Actions", "", [close_action(server, leaf.id, "Close the connection")])
+            actions = list_log_actions(context, server, name=name, account=account)
+            tools = Tools("Actions", "", [*actions, close_action(server, leaf.id, "Close the connection")])
             connections += [Facts(f"Connection to {server.name}", facts), tools, *subject_list(leaf)]
             hub = server.name
     trends = list[Chart]()

@@ -6,7 +6,20 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from services.monitor.console.pages.context import Context, time_cell
-from services.monitor.console.pages.layout import Cell, Column, Facts, Page, Section, Table, Tone, Value, link
+from services.monitor.console.pages.layout import (
+    Action,
+    Cell,
+    Column,
+    Facts,
+    Field,
+    Page,
+    Section,
+    Table,
+    Tone,
+    Value,
+    link,
+)
+from services.monitor.system.client import ServerRef
 from services.shared.problems.formatting import format_bytes, format_count, format_duration
 from services.shared.problems.kinds import KINDS
 from services.shared.problems.site_checks import (
@@ -39,7 +52,10 @@ _COLUMNS: Final = (
     Column("Unsent", is_number=True),
     Column("Oldest unsent", is_number=True),
     Column("Problems", is_number=True),
+    Column("Settings"),
 )
+_INVITED: Final = "it has not joined yet"
+"""The reason for which an invited site is not connected."""
 
 
 class _Rated(NamedTuple):
@@ -52,9 +68,31 @@ def _list_routers(context: Context) -> list[RouterReport]:
     return [server.router for server in context.seen.servers.values() if server.router]
 
 
+def _list_sites(context: Context) -> list[EdgeSite]:
+    """Return each site once. The hub's nodes learn at different times that an invited one has joined."""
+    routers = _list_routers(context)
+    known = merge_sites(routers)
+    names = {site.name for site in known}
+    expected = {name for router in routers for name in router.expected_leafnodes} - names
+    invited = {each.name: each for router in routers for each in router.invited_leafnodes if each.name not in names}
+    known += [EdgeSite(name, "", "", "it is expected", 0) for name in expected - invited.keys()]
+    known += [EdgeSite(each.name, each.account, "", _INVITED, each.since_s) for each in invited.values()]
+    return known
+
+
+def _find_site(context: Context, *, name: str, account: str) -> EdgeSite | None:
+    return next(
+        (each for each in _list_sites(context) if each.account and (each.label, each.account) == (name, account)), None
+    )
+
+
 def _rate(context: Context, known: Iterable[EdgeSite]) -> list[_Rated]:
     duplicated, now_s = find_duplicated(_list_routers(context)), context.seen.now_s
-    return [_Rated(site, rate_site(site, now_s, duplicated=duplicated), age_backlogs(site, now_s)) for site in known]
+    rated = list[_Rated]()
+    for site in known:
+        trouble = Trouble.NONE if site.reason == _INVITED else rate_site(site, now_s, duplicated=duplicated)
+        rated.append(_Rated(site, trouble, age_backlogs(site, now_s)))
+    return rated
 
 
 def _rank(rated: _Rated) -> tuple[float, ...]:
@@ -70,6 +108,8 @@ def _time(time_s: float) -> Value:
 
 
 def _state(rated: _Rated) -> Cell:
+    if rated.site.reason == _INVITED:
+        return Cell("invited")
     state = _STATES[rated.trouble]
     is_hidden = rated.trouble == Trouble.EXPIRING and not rated.site.is_connected
     return Cell(f"disconnected, {state.text}", tone=state.tone) if is_hidden else state
@@ -111,18 +151,16 @@ def _row(context: Context, rated: _Rated) -> list[Value]:
         context.account_cell(site.account) if site.account else "",
         site.version,
         *figures,
+        site.settings,
     ]
 
 
 async def sites(context: Context) -> Page:
-    routers = _list_routers(context)
-    known = merge_sites(routers)
-    expected = {name for router in routers for name in router.expected_leafnodes} - {site.name for site in known}
-    known += [EdgeSite(name, "", "", "it is expected", 0) for name in expected]
+    known = _list_sites(context)
     rated = _rate(context, known)
     totals: dict[str, Value] = {
         "Sites": f"{len(rated):,}",
-        "Disconnected": f"{sum(not site.is_connected for site in known):,}",
+        "Disconnected": f"{sum(not site.is_connected and site.reason != _INVITED for site in known):,}",
         "Near max_age": f"{sum(each.trouble == Trouble.EXPIRING for each in rated):,}",
         "Unsent messages": format_count(sum(site.status.unsent for site in known if site.status)),
     }
@@ -130,28 +168,34 @@ async def sites(context: Context) -> Page:
         each
         for each in rated
         if context.matches(
-            each.site.label, context.account_name(each.site.account), each.site.version, _state(each).text
+            each.site.label,
+            context.account_name(each.site.account),
+            each.site.version,
+            _state(each).text,
+            each.site.settings,
         )
     ]
     order = "name" if context.parameters.sort == "name" else "state"
     found.sort(key=lambda each: (_rank(each) if order == "state" else (), each.site.label, each.site.account))
     rows = [_row(context, each) for each in context.page_of(found)]
-    paging = context.paging(len(found), "name, state, account or version", sort=order)
+    paging = context.paging(len(found), "name, state, account, version or settings", sort=order)
     table = Table("Edge sites", _COLUMNS, rows, "None were found.", paging)
     return Page("Sites", [Facts("Totals", totals, is_large=True), table])
 
 
 def describe_site(context: Context, *, name: str, account: str) -> list[Section]:
     """Return the sections about a site's state, or none if no server knows it as a site."""
-    known = (each for each in merge_sites(_list_routers(context)) if (each.label, each.account) == (name, account))
-    if (site := next(known, None)) is None:
+    if (site := _find_site(context, name=name, account=account)) is None:
         return []
     (rated,), status = _rate(context, [site]), site.status
+    if site.reason == _INVITED:
+        return [Facts("Site", {"State": _state(rated), "Added": _time(site.since_s)})]
     facts: dict[str, Value] = {
         "State": _state(rated),
         "Connected" if site.is_connected else "Disconnected": _time(site.since_s),
         "Reason": site.reason,
         "Version": site.version,
+        "Settings": site.settings,
         "Last status": _time(site.reported_s) if status else "none; nats-server and earlier releases send none",
     }
     if status is None:
@@ -175,6 +219,15 @@ def describe_site(context: Context, *, name: str, account: str) -> list[Section]
         Table("Streams that the hub reads", columns, backlogs, "The site reports none."),
         Table("Problems at the site", [Column("Kind"), Column("Problem")], problems, "The site reports none."),
     ]
+
+
+def list_log_actions(context: Context, hub: ServerRef, *, name: str, account: str) -> list[Action]:
+    """Return the button that shows a site's log, if the site can send it."""
+    site = _find_site(context, name=name, account=account)
+    if site is None or not site.takes_settings:
+        return []
+    request: dict[str, str | int] = {"action": "site_log", "server_id": hub.id, "site": name}
+    return [Action("Show the log", f"Show the log of {name}", request, [Field("lines", "Lines", "100", type="number")])]
 
 
 def _kind(problem: SiteProblem) -> Value:

@@ -1,0 +1,42 @@
+"""The request for an edge site's log, which needs a user of the system account."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Annotated, Final
+
+import msgspec
+
+from services.monitor.console.login.payloads import Message
+from services.monitor.console.login.requests import Change, Outcome, check_name
+from services.monitor.console.login.servers import ask_server
+from services.monitor.console.login.subjects import Replied
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import JetStream
+from services.shared.system.site_settings import ENDPOINT, ReadSiteLog, SettingsResponse
+from services.shared.wire.plurals import counted
+from services.shared.wire.site_settings import LOG_LINES_MAX
+
+TIMEOUT_S: Final = 30.0
+
+
+class ShowSiteLog(Change, frozen=True, tag="site_log"):
+    """It changes nothing, but is logged like a change, because a log can name users and addresses."""
+
+    server_id: str
+    site: str
+    lines: Annotated[int, msgspec.Meta(ge=1, le=LOG_LINES_MAX)]
+
+    def describe(self) -> str:
+        return f"read the log of edge site {self.site}"
+
+    async def run(self, api: JetStream) -> Outcome:
+        subject = f"$SYS.REQ.SERVER.{check_name(self.server_id)}.{ENDPOINT}"
+        reply = await ask_server(api, subject, ReadSiteLog(self.site, self.lines), timeout_s=TIMEOUT_S)
+        response = api.decode(reply, SettingsResponse)
+        if response.error:
+            raise CommandError(response.error)
+        lines = [line for server_lines in response.logs.values() for line in server_lines]
+        text, now = "\n".join(lines), datetime.now(UTC).isoformat()
+        log = Message(seq=0, time=now, subject=self.site, headers=[], size=len(text.encode()), payload=text)
+        return Replied(f"The site has sent {counted(len(lines), 'line')}, with times in UTC.", reply=log)

@@ -1,0 +1,51 @@
+"""Asks a node of the hub about the settings of its sites, and formats what several commands show."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+
+from services.shared.client.client import Client, RequestError
+from services.shared.client.errors import CommandError
+from services.shared.system.site_settings import ENDPOINT, RESPONSE_BYTES_MAX, SettingsRequest, SettingsResponse
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+TIMEOUT_S: Final = 30.0
+NAMES_SHOWN_MAX: Final = 50
+
+
+async def ask_settings(client: Client, request: SettingsRequest) -> SettingsResponse:
+    """Raise CommandError."""
+    await client.connect()
+    subject = f"$SYS.REQ.SERVER.{client.info.server_id}.{ENDPOINT}"
+    try:
+        reply = await client.request(subject, msgspec.json.encode(request), timeout_s=TIMEOUT_S)
+        response = decode_json(reply.payload, SettingsResponse, bytes_max=RESPONSE_BYTES_MAX)
+    except (RequestError, InvalidJsonError) as error:
+        raise CommandError(
+            f"the node does not answer requests about the settings of sites ({error}). It needs a release after 1.2.0, "
+            "a leafnode port and `fleet { edge { ... } }`; run the command beside it, or as a user of the system account"
+        ) from None
+    if response.error:
+        raise CommandError(response.error)
+    return response
+
+
+def format_time(time_s: float) -> str:
+    return datetime.fromtimestamp(int(time_s), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def format_names(names: Iterable[object]) -> str:
+    texts = sorted(map(str, names))
+    more = len(texts) - NAMES_SHOWN_MAX
+    return ", ".join(texts[:NAMES_SHOWN_MAX]) + (f" and {more:,} more" if more > 0 else "")
+
+
+def format_table(rows: Sequence[Sequence[str]]) -> str:
+    """Align the columns. An empty cell becomes a dash, so that a script can split the lines."""
+    cells = [[text or "-" for text in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
