@@ -99,7 +99,7 @@ class EdgeService:
         self._changed = trio.Event()
         self._mirror_requests: dict[int, int] = {}
         self._mirror_locks: dict[str, trio.Lock] = {}
-        self._streams = HubStreamProvider(leafnodes, core.log, open_account=self.open_account)
+        self._streams = HubStreamProvider(leafnodes, core.log, open_account=self._open_account)
         self._outage = Outage(
             core.log,
             started="Cannot read the record of edge sites",
@@ -129,6 +129,10 @@ class EdgeService:
         now_s = time.time()
         invited = (each for each in self._store.known.values() if each.find_state(now_s) == "invited")
         return [InvitedSite(each.name, self._store.account, each.added_s) for each in invited]
+
+    async def open_account(self) -> SiteAccount:
+        """Return the sites' account for another service. Raise EnrolmentError if they have none."""
+        return await self._open_account()
 
     def find_record(self, name: str) -> SiteRecord | None:
         """Return a site's record as of the last check, which can be a few seconds old."""
@@ -164,7 +168,7 @@ class EdgeService:
             self._store = _Store(self._core, account.name)
         return self._store
 
-    async def open_account(self) -> SiteAccount:
+    async def _open_account(self) -> SiteAccount:
         store = await self._open_store()
         return SiteAccount(store.account, store.client, self._require_edge())
 
