@@ -21,7 +21,7 @@ services:
       - --leafnodes=n1:7422,n2:7422,n3:7422
       - --host=${NATS_HOST:-127.0.0.1}
     healthcheck: {disable: true}
-    volumes: ["secrets:/etc/natsfleet/secrets", "edge-secrets:/etc/natsfleet/edge-secrets"]
+    volumes: ["secrets:/etc/natsfleet/secrets"]
 
   n1:
     extends: {file: "deploy/compose/ports${NATS_TOKEN:+-token}.yml", service: n1}
@@ -42,29 +42,35 @@ services:
     healthcheck: {disable: true}
     volumes: ["n1:/var/lib/natsfleet:ro", "./local:/etc/natsfleet/local:ro", "./backups:/backups"]
 
-  edge:
+  # Adds the site `edge` at the hub and sets up its volume, unless it has joined before.
+  edge-enrol:
     profiles: [edge]
-    extends: {file: deploy/compose/nodes.yml, service: server}
-    depends_on: {init: {condition: service_completed_successfully}}
-    command: [-c, "edge/edge${NATS_TOKEN:+-token}.conf"]
-    environment: {EDGE_NAME: edge, NATSFLEET_CONFIG_DIR: local/edge}
-    ports: ["127.0.0.1:4225:4222", "127.0.0.1:8225:8222"]
-    volumes:
-      - edge:/var/lib/natsfleet
-      - edge-secrets:/etc/natsfleet/edge-secrets:ro
-      - ./local/edge:/etc/natsfleet/local/edge:ro
-  edge-streams:
-    profiles: [edge]
-    image: ${NATS_BOX_IMAGE:-natsio/nats-box:0.19.7}
+    extends: {file: deploy/compose/nodes.yml, service: container}
     depends_on:
-      edge: {condition: service_healthy}
       n1: {condition: service_healthy}
       n2: {condition: service_healthy}
       n3: {condition: service_healthy}
-    entrypoint: [sh, /edge/create-streams]
-    # The CLI takes a user without a password as a token.
-    environment: {NATS_URL: "edge:4222", NATS_USER: "${NATS_TOKEN:-}"}
-    volumes: ["./deploy/edge:/edge:ro"]
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        test ! -e /var/lib/natsfleet/join.token || exit 0
+        join=$$(natsfleet edge add edge --hub n1:7422,n2:7422,n3:7422)
+        $$join --no-start
+    environment: {NATS_URL: "n1:4222", NATS_NKEY: secrets/system.nk}
+    healthcheck: {disable: true}
+    volumes: ["edge:/var/lib/natsfleet", "secrets:/etc/natsfleet/secrets:ro"]
+  edge:
+    profiles: [edge]
+    extends: {file: deploy/compose/nodes.yml, service: server}
+    depends_on: {edge-enrol: {condition: service_completed_successfully}}
+    command: [natsfleet, edge, join]
+    environment: {NATSFLEET_CONFIG_DIR: site}
+    ports: ["127.0.0.1:4225:4222", "127.0.0.1:8225:8222"]
+    # The site reads the drop-in files of the subdirectory with its name, and those name other files as local/edge/FILE.
+    volumes:
+      - edge:/var/lib/natsfleet
+      - ./local/edge:/etc/natsfleet/site/edge:ro
+      - ./local/edge:/etc/natsfleet/local/edge:ro
 
   prometheus:
     profiles: [monitoring]
@@ -93,5 +99,4 @@ volumes:
   n3:
   secrets:
   edge:
-  edge-secrets:
   prometheus:

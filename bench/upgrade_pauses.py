@@ -20,10 +20,11 @@ from tests.kit.network_namespaces import private_network
 from tests.kit.servers import REPOSITORY, find_nats_server
 from tests.kit.tools import find_tool
 from tests.operations.host import derived_build, installed_build, until_healthy, write_program
-from tests.operations.plain_cluster import edge_site, plain_cluster, roll
+from tests.operations.plain_cluster import edge_site, leafnode_site, plain_cluster, roll
 from tests.operations.workload import Workload
 
 _FLEET_BLOCK = re.compile(r"^fleet \{(?:.*\}$|(?s:.*?)^\})", re.MULTILINE)
+_LEAFNODE_USER = "authorization { user: edge, password: edge }\n"
 
 
 def natsfleet(folder: Path) -> dict[str, float]:
@@ -40,21 +41,20 @@ def natsfleet(folder: Path) -> dict[str, float]:
 
 @contextmanager
 def nats_server_deployment(folder: Path) -> Iterator[None]:
-    """Run the cluster and the site on nats-server 2.14, without the options that only natsfleet has."""
+    """Run the cluster and the site on nats-server 2.14, without enrolment and the other options that only natsfleet has."""
     ours = installed_build() / "bin/natsfleet"
     for name, server in (("old", find_tool("nats-server-2.14")), ("new", find_nats_server())):
         cases = f'server) shift; exec {folder}/{name}/nats-server "$@";; status) ;; *) {ours} "$@"'
         write_program(folder / name / "bin/natsfleet", f"#!/bin/sh\ncase $1 in {cases};; esac\n")
         (folder / name / "nats-server").symlink_to(server)
     source = folder / "source"
-    for part in ("deploy/cluster", "deploy/edge"):
-        for file in shutil.copytree(REPOSITORY / part, source / part).glob("*.conf"):
-            file.write_text(_FLEET_BLOCK.sub("", file.read_text()))
+    for file in shutil.copytree(REPOSITORY / "deploy/cluster", source / "deploy/cluster").glob("*.conf"):
+        file.write_text(_FLEET_BLOCK.sub("", file.read_text()))
     listener = source / "deploy/cluster/leafnode-listener.conf"
-    listener.write_text(re.sub(r"(?m)^ping_.*", "", listener.read_text()))
+    listener.write_text(re.sub(r"(?m)^ping_.*", "", listener.read_text()) + _LEAFNODE_USER)
     with (
         plain_cluster(folder, folder / "old", source / "deploy/cluster/run"),
-        edge_site(folder, folder / "old", source),
+        leafnode_site(folder, folder / "old", "edge:edge"),
     ):
         yield
 

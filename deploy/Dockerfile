@@ -34,7 +34,7 @@ RUN apt-get update \
 # The base image has no bytecode for the standard library, and the server's user cannot write it at a start.
 RUN python3 -m compileall -q -x '/(tests?|site-packages)/' "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 RUN useradd --system --uid 10001 --home-dir /var/lib/natsfleet --create-home natsfleet \
-    && install --directory --owner natsfleet --mode 700 /etc/natsfleet/secrets /etc/natsfleet/edge-secrets \
+    && install --directory --owner natsfleet --mode 700 /etc/natsfleet/secrets \
     && install --directory --owner natsfleet /data
 RUN --mount=type=bind,from=builder,source=/wheels,target=/wheels \
     --mount=type=bind,source=requirements.lock,target=/requirements.lock \
@@ -48,7 +48,7 @@ COPY deploy/configs/service.conf deploy/configs/cluster.conf /etc/natsfleet/
 # The entry point compares with these to see whether a configuration was mounted over a default one.
 COPY deploy/configs/container.conf deploy/configs/service.conf /usr/share/natsfleet/
 COPY deploy/cluster /etc/natsfleet/cluster
-COPY deploy/edge /etc/natsfleet/edge
+COPY deploy/site /etc/natsfleet/site
 VOLUME /var/lib/natsfleet
 # With this, `natsfleet status`, `health`, `admin` and `store` find the container's node.
 ENV NATSFLEET_DATA_DIR=/var/lib/natsfleet

@@ -7,6 +7,8 @@ x-operator: &operator
 services:
   init:
     entrypoint: [natsfleet, init, --operator]
+  edge-enrol:
+    environment: {NATS_NKEY: "", NATS_CREDS: secrets/system.creds}
   n1:
     <<: *operator
     ports: !override ["${NATS_BIND:-127.0.0.1}:4222:4222", "${NATS_BIND:-127.0.0.1}:7422:7422", "127.0.0.1:8222:8222"]

@@ -99,6 +99,11 @@ natsfleet:
     location: ""
     secretName: ""
     prune: ""
+  hub:
+    # deploy/helm/hub.yaml sets these.
+    host: ""
+    serviceType: ""
+    serviceAnnotations: {}
   prometheusOperator:
     enabled: false
     # The labels by which your Prometheus selects its PodMonitors and rules.
@@ -126,9 +131,12 @@ natsfleet:
       {{- if and $own.backup.location (not $own.backup.schedule) }}
       {{- fail "natsfleet.backup has a location and no schedule; give deploy/helm/backup.yaml after values.yaml" }}
       {{- end }}
+      {{- if and $own.hub.host (not $own.hub.serviceType) }}
+      {{- fail "natsfleet.hub has a host and no service; give deploy/helm/hub.yaml after values.yaml" }}
+      {{- end }}
       {{- $first := .Values.extraResources | default list | first | default dict }}
       {{- $is_replaced := not (and (eq (len $first) 1) (contains "natsfleet.job" (toJson $first))) }}
-      {{- if and $is_replaced (or $shrinks $own.backup.schedule $own.prometheusOperator.enabled $own.extraResources) }}
+      {{- if and $is_replaced (or $shrinks $own.backup.schedule $own.hub.serviceType $own.prometheusOperator.enabled $own.extraResources) }}
       {{- fail "your extraResources replace the objects for scaling, backups and scraping; move them to natsfleet.extraResources" }}
       {{- end }}
       {{- if and $is_replaced (not $own.secretName) }}
@@ -258,6 +266,19 @@ extraResources:
           concurrencyPolicy: Forbid
           jobTemplate:
             spec: {{ include "natsfleet.job" $job | nindent 8 }}
+      {{- end }}
+      {{- end }}
+
+      {{- with .Values.natsfleet.hub }}
+      {{- if .serviceType }}
+      - apiVersion: v1
+        kind: Service
+        metadata: {{ include "natsfleet.metadata" (dict "root" $ "name" (printf "%s-sites" $set) "annotations" .serviceAnnotations) | nindent 4 }}
+        spec:
+          type: {{ .serviceType }}
+          selector: {{ include "nats.selectorLabels" $ | nindent 6 }}
+          ports:
+            - {name: leafnodes, port: {{ $.Values.config.leafnodes.port }}, targetPort: leafnodes}
       {{- end }}
       {{- end }}
 

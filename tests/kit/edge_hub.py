@@ -121,7 +121,7 @@ class Device:
     def build_connect(self, nonce: str) -> dict[str, Any]:
         signature = base64.urlsafe_b64encode(nkeys.sign(self.seed, nonce.encode())).decode().rstrip("=")
         login = {"user": "$EDGE", "pass": self.token.secret, "nkey": nkeys.public_key(self.seed), "sig": signature}
-        return {"name": self.token.name, "domain": self.token.name, "cluster": self.token.name, **login}
+        return {"name": self.token.server_name, "domain": self.token.name, "cluster": self.token.name, **login}
 
     @asynccontextmanager
     async def connect(self, node: Server) -> AsyncIterator[LeafPeer]:

@@ -26,7 +26,7 @@ from tests.operations.containers import Container, Mount
 from tests.operations.host import installed_build, tcp_server
 from tests.operations.image import Image
 
-HOSTS = ("init", "n1", "n2", "n3", "edge", "edge-streams", "prometheus", "edge-device")
+HOSTS = ("init", "n1", "n2", "n3", "edge", "edge-enrol", "prometheus", "edge-device")
 API_VERSION = "1.45"
 SERVICE_LABEL = "com.docker.compose.service"
 _routes = []

@@ -58,7 +58,7 @@ def test_upgrade_from_a_release_and_rollback_lose_nothing(host, tmp_path, releas
         assert running_builds(tmp_path) == [release.resolve()] * 3
 
     script = script_with_mqtt(release / "source/deploy/cluster/run", tmp_path)
-    with plain_cluster(tmp_path, release, script), edge_site(tmp_path, release, release / "source"), mqtt_workload():
+    with plain_cluster(tmp_path, release, script), edge_site(tmp_path, release), mqtt_workload():
         print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
 
 

@@ -106,7 +106,6 @@ def monitored_cluster(folder):
 def test_alerts_are_quiet_when_idle_and_fire_in_drills(project, tmp_path):
     project.enter_context(small_disk(project.volume("n1"), megabytes=128))
     project.up(monitored_cluster(tmp_path / "configuration"))
-    project.until_completed("edge-streams")
     nats("consumer", "add", "EVENTS_edge", "worker", "--pull", "--defaults")
     nats("kv", "put", "settings", "colour", "blue")
     eventually_blocking(lambda: message_count("KV_settings", server=EDGE) == 1)

@@ -35,6 +35,10 @@ def test_token_opens_only_the_authenticated_ports():
     assert public_ports(compose_config(NATS_TOKEN="")) == set()
 
 
+def test_edge_profile_needs_no_other_image():
+    assert {each["image"] for each in compose_config(profiles=["edge"])["services"].values()} == {"natsfleet"}
+
+
 def test_plain_cluster_fails_over_and_is_unhealthy_without_quorum(project):
     project.up(compose_config())
     nats(*ADD_ORDERS)
@@ -87,11 +91,16 @@ def test_legacy_compose_token_and_volumes_still_work(project):
     project.stop(*NODES)
 
     project.up(compose_config(profiles=["edge"], NATS_TOKEN="secret"))
-    project.until_completed("edge-streams")
     assert message_count("ORDERS", server=url) == 1
     for port in (4222, 4225):
         assert "Authorization Violation" in nats("stream", "ls", server=f"127.0.0.1:{port}", fails=True)
     assert project.containers["n1"].execute("natsfleet", "admin", "check", "n2").returncode == 0
+    nats("publish", "--jetstream", "events.edge.door", "open", server="nats://secret@127.0.0.1:4225")
+    eventually_blocking(lambda: message_count("EVENTS_edge", server=url) == 1)
+    key = (project.volume("edge") / "site.nk").read_text()
+    project.assert_up_changes_nothing()
+    project.until_completed("edge-enrol")
+    assert (project.volume("edge") / "site.nk").read_text() == key, "a later `up` does not enrol the site again"
 
 
 @pytest.mark.parametrize("token", ["", "secret"])
@@ -105,22 +114,22 @@ def test_mqtt_device_reports_to_the_hub_and_keeps_its_session(project, token):
         return run(find_tool(program), "-h", "127.0.0.1", *credentials, "-q", "1", "-t", topic, *arguments).strip()
 
     def has_status(status):
-        return mosquitto("mosquitto_sub", "devices/edge/device1/status", "-C", "1", "-W", "10") == status
+        return mosquitto("mosquitto_sub", "sites/edge/device1/status", "-C", "1", "-W", "10") == status
 
     def has_printed(line):
         return line in project.containers["edge-device"].logs()
 
     def receives_from_hub():
-        nats("publish", "devices.edge.device1.commands.led", "on", server=hub)
-        return has_printed("devices/edge/device1/commands/led on")
+        nats("publish", "sites.edge.device1.commands.led", "on", server=hub)
+        return has_printed("sites/edge/device1/commands/led on")
 
     assert has_status("online")
     eventually_blocking(receives_from_hub)
     project.stop("edge-device")
     eventually_blocking(lambda: has_status("offline"))
-    mosquitto("mosquitto_pub", "devices/edge/device1/commands/led", "-m", "off")
+    mosquitto("mosquitto_pub", "sites/edge/device1/commands/led", "-m", "off")
     project.start("edge-device")
-    eventually_blocking(lambda: has_printed("devices/edge/device1/commands/led off"))
+    eventually_blocking(lambda: has_printed("sites/edge/device1/commands/led off"))
 
 
 @pytest.mark.parametrize(
@@ -174,7 +183,6 @@ def test_roles_rejoin_after_a_restart_of_their_networks_holder(project):
 @pytest.mark.parametrize("overrides", ["operator", "operator roles roles-operator"])
 def test_operator_mode_serves_an_edge_site_and_accounts_from_nsc(project, overrides, tmp_path):
     project.up(compose_config(*overrides.split(), profiles=["edge"]))
-    project.until_completed("edge-streams")
     secrets = project.volume("secrets")
     assert "Authorization Violation" in nats("stream", "ls", fails=True)
     nats("publish", "--jetstream", "events.edge.door", "open", server="127.0.0.1:4225")

@@ -225,12 +225,11 @@ def test_encryption_is_turned_on_for_good_and_the_store_command_finds_the_key(ch
     assert "ORDERS" in project.compose("run", "--rm", "--no-deps", "-T", "n1", "natsfleet", "store", "inspect")
 
 
-@pytest.mark.parametrize("name", ["route", "edge", "system"])
+@pytest.mark.parametrize("name", ["route", "system"])
 def test_secret_is_replaced_rolled_back_and_retired(checkout, name):
     project = checkout
     project.environment["COMPOSE_PROFILES"] = "edge"
     project.up()
-    project.until_completed("edge-streams")
     file = project.volume("secrets") / ("system.nk" if name == "system" else f"{name}.password")
     first = file.read_text().strip()
 
@@ -239,8 +238,6 @@ def test_secret_is_replaced_rolled_back_and_retired(checkout, name):
             login = json.dumps({"user": "route", "pass": value, "cluster": "fleet"})
             script = 'exec 3<>/dev/tcp/n2/6222; printf "CONNECT $0\\r\\n" >&3; timeout 1 cat <&3'
             return "Authorization Violation" not in project.containers["n1"].execute("bash", "-c", script, login).stdout
-        if name == "edge":
-            return value in (project.volume("secrets") / "leafnodes.conf").read_text()
         command = ("natsfleet", "admin", "check", "n2", "--nkey", value)
         return project.containers["n1"].execute(*command).returncode == 0
 
@@ -251,12 +248,6 @@ def test_secret_is_replaced_rolled_back_and_retired(checkout, name):
         project.rolling_upgrade("--rollback")
         assert file.read_text().strip() == first
         project.rolling_upgrade(f"--replace-secret={name}")
-        if name == "edge":
-            assert "still log in with the other password: 'edge'" in project.rolling_upgrade(
-                "--retire-secret=edge", fails=True
-            )
-            project.compose("exec", "-T", "edge", "natsfleet", "admin", "reload")
-            eventually_blocking(lambda: any("edge-" in get_page(port, "/leafz?auth=1").text for port in MONITORS))
         project.rolling_upgrade(f"--retire-secret={name}")
         assert is_accepted(file.read_text().strip()) and not is_accepted(first)
         assert "cannot be undone" in project.rolling_upgrade("--rollback", fails=True)

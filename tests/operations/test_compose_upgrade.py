@@ -13,7 +13,6 @@ layouts = pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "
 
 def run_with_edge_under_load(project, operation, **options):
     project.up(compose_config(profiles=["edge"]))
-    project.until_completed("edge-streams")
     project.up(compose_config())
     run_under_load(operation, **options)
 

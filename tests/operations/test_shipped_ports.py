@@ -13,6 +13,8 @@ from typing import NamedTuple
 import pytest
 
 from services.shared.identity.nkeys import KeyKind, generate, public_key
+from services.shared.system.enrolment import HubDetails
+from services.tools.edge.join_token import JoinToken, encode_token
 from services.tools.probe import probe
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually_blocking
@@ -21,6 +23,7 @@ from tests.kit.servers import REPOSITORY, netns_prefix
 from tests.operations import test_helm
 from tests.operations.compose_project import compose_config
 from tests.operations.host import run
+from tests.operations.image import Image
 from tests.operations.plain_cluster import background
 
 NATSFLEET = Path(sys.prefix, "bin/natsfleet")
@@ -75,16 +78,19 @@ SERVICES = {
     "cluster/node.conf": Service("n1", {6222, 7422}),
     "cluster/node-token.conf": Service("n1", {4222, 6222, 7422}, variables=TOKEN),
     "cluster/operator.conf": Service("n1", {4222, 6222, 7422}, ("operator",), {"NATS_BIND": "0.0.0.0"}),
-    "edge/edge.conf": Service("edge", set()),
-    "edge/edge-token.conf": Service("edge", {4222}, variables=TOKEN),
-    "edge/edge-mqtt.conf": Service("edge", set(), ("mqtt",)),
-    "edge/edge-mqtt-token.conf": Service("edge", {4222, 1883}, ("mqtt",), TOKEN),
+}
+SITES = {
+    "site/listeners.conf": Service("edge", set()),
+    "site with a token": Service("edge", {4222}, variables=TOKEN),
+    "compose/mqtt/listener.conf": Service("edge", set(), ("mqtt",)),
+    "site with MQTT and a token": Service("edge", {4222, 1883}, ("mqtt",), TOKEN),
 }
 PARTS = {
     "cluster/base.conf",
     "cluster/leafnode-listener.conf",
     "cluster/sites.conf",
     "helm/backup.yaml",
+    "helm/hub.yaml",
     "helm/tls.yaml",
 }
 """These files only add to another."""
@@ -172,7 +178,7 @@ def move_data(config, folder):
 @pytest.fixture
 def folder(host, tmp_path):
     """Has copies of the shipped files, which keep their data here."""
-    for name in ("configs", "cluster", "edge"):
+    for name in ("configs", "cluster", "site"):
         shutil.copytree(DEPLOY / name, tmp_path / name)
     for path in tmp_path.rglob("*.conf"):
         path.write_text(move_data(path.read_text(), tmp_path))
@@ -184,7 +190,7 @@ def folder(host, tmp_path):
 
 def test_every_shipped_configuration_has_a_row():
     files = {str(path.relative_to(DEPLOY)) for path in (*DEPLOY.rglob("*.conf"), *DEPLOY.glob("helm/*"))}
-    assert files == {name for name in (*ROWS, *SERVICES, *PARTS) if "/" in name}
+    assert files == {name for name in (*ROWS, *SERVICES, *SITES, *PARTS) if "/" in name}
     assert (
         "deploy/configs/service.conf /etc/natsfleet/natsfleet.conf"
         in (REPOSITORY / "docs/howto/install.md").read_text()
@@ -217,7 +223,24 @@ def test_compose_publishes_only_ports_that_ask_for_a_secret(folder, config):
     assert service["command"] == ["-c", config]
     run(NATSFLEET, *init["entrypoint"][1:], *init["command"], cwd=folder)
     variables = service["environment"] | {"DATA_DIR": "data", "NATSFLEET_CONFIG_DIR": "settings"}
-    guarded, admitting = try_ports(folder, serve(config), variables)
+    check_published_ports(folder, row, service, serve(config), variables)
+
+
+@pytest.mark.parametrize("row", SITES.values(), ids=SITES)
+def test_compose_publishes_only_ports_of_its_site_that_ask_for_a_secret(folder, row):
+    service = compose_config(*row.overrides, profiles=["edge"], **row.variables)["services"][row.name]
+    for mount in service["volumes"]:
+        if mount["target"].endswith(".conf"):
+            shutil.copy(mount["source"], folder / Path(mount["target"]).relative_to(service["working_dir"]))
+    token = encode_token(JoinToken(name="edge", secret="secret", hub=HubDetails(urls=["nats://127.0.0.1:7422"])))
+    run(NATSFLEET, "edge", "join", token, "--no-start", cwd=folder)
+    image = dict(each.split("=") for each in Image(Path(sys.prefix)).all("ENV"))
+    variables = image | service["environment"] | {"NATSFLEET_DATA_DIR": "data"}
+    check_published_ports(folder, row, service, (NATSFLEET, *service["command"][1:]), variables)
+
+
+def check_published_ports(folder, row, service, command, variables):
+    guarded, admitting = try_ports(folder, command, variables)
     public = {port["target"] for port in service["ports"] if port.get("host_ip") != "127.0.0.1"}
     assert guarded == row.guarded and admitting.isdisjoint(public)
 

@@ -48,7 +48,6 @@ def format_hub_config(*, replicas: int, edge: str = "") -> str:
     return f"""
         leafnodes {{
             listen: "127.0.0.1:{LEAF_PORT}", no_advertise: true, ping_interval: "12s", ping_max: 2
-            authorization {{ user: unused, password: unused }}
         }}
         {template.replace("secrets/ca.pem", "")}
         fleet {{ edge {{ account: APP, streams {{ EVENTS {{ hub {{ allow_direct: true }} }} }} }} }}

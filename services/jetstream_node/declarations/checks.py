@@ -117,7 +117,7 @@ def _build_config(declaration: StreamDeclaration, *, domain: str) -> StreamConfi
 
 def _choose_account(name: str, with_jetstream: Sequence[str], options: Options) -> str:
     if name == GLOBAL_ACCOUNT:
-        return name  # It may lack JetStream, so that a file which includes deploy/edge and adds accounts still starts.
+        return name  # It may lack JetStream, so that a file which includes such declarations and adds accounts starts.
     if name and name == system_account(options):
         raise ValueError("the system account cannot have streams")
     if options.operators.enabled:

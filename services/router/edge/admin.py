@@ -19,6 +19,7 @@ from services.shared.config.declared_json import build_api_config
 from services.shared.config.options.declarations import EdgeOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
+from services.shared.config.site_servers import find_servers_error, replicate_template
 from services.shared.config.site_template import build_site_template, list_hub_streams, list_site_streams
 from services.shared.config.urls import parse_leaf_url
 from services.shared.files.site_ca import SiteCaError, read_site_ca
@@ -31,6 +32,7 @@ from services.shared.system.enrolment import (
     SetGroup,
     SiteRecord,
     SiteResponse,
+    SiteServer,
 )
 from services.shared.wire.edge import find_name_error
 from services.shared.wire.quote import quote
@@ -48,7 +50,6 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
     options: Options
     edge: EdgeOptions
     port: int
-    admits_anonymous: bool
     client: JetStreamClient
     records: SiteRecords
 
@@ -57,6 +58,7 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         self._check_group(request.group)
         if not (is_public(request.key, KeyKind.USER) if request.key else request.token_sha256):
             raise EnrolmentError("the request has neither a user key nor a token")
+        _check_servers(request)
         hub = await self._describe_hub(request)
         if not await self.records.exists():
             routes = self.options.cluster.routes if self.options.cluster is not None else ()
@@ -64,6 +66,7 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         now_s = int(time.time())
         new = SiteRecord(name=name, key=request.key, token_sha256=request.token_sha256, added_s=now_s)
         new = replace(new, expires_s=0 if request.key else now_s + request.lifetime_s)
+        new = replace(new, servers=tuple(map(SiteServer, request.servers)))
 
         def invite(old: SiteRecord | None) -> SiteRecord:
             if old is not None and old.key and not old.revoked_s and not request.replaces:
@@ -74,6 +77,8 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         warnings = [f"there was no site {name} to replace"] if request.replaces and earlier is None else []
         if earlier is not None and not earlier.key and earlier.find_state(now_s) == "invited":
             warnings.append(f"the earlier token for {name} is no longer valid")
+        if earlier is not None and earlier.servers and not request.servers:
+            warnings.append(f"{name} was a cluster, and without --servers it is now one server")
         await create_hub_streams(self.client, hub_streams := list_hub_streams(self.edge, name))
         return SiteResponse(
             records=[await self._change(name, invite)],
@@ -155,16 +160,25 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
             urls=urls,
             ca_pem=await trio.to_thread.run_sync(_read_ca, self.edge.ca_file) if self.edge.ca_file else "",
             is_tls_first=listener.tls is not None and listener.tls.handshake_first_delay_ns is not None,
-            template=build_site_template(self.edge, request.name),
+            template=replicate_template(build_site_template(self.edge, request.name), servers=len(request.servers)),
         )
 
     def _list_warnings(self) -> list[str]:
         warnings = list[str]()
-        if self.admits_anonymous:
-            warnings.append("the leafnode port also admits servers without credentials, so a revoked site can return")
         if (tls := (self.options.leafnodes or LeafnodesOptions()).tls) and (tls.verify or tls.verify_and_map):
             warnings.append("the leafnode port requires a client certificate, which a join token does not provide")
         return warnings
+
+
+def _check_servers(request: AddSite) -> None:
+    if not request.servers:
+        return
+    if request.key:
+        raise EnrolmentError("a site that runs nats-server is one server")
+    if error := find_servers_error(request.servers):
+        raise EnrolmentError(error)
+    if request.name in request.servers:
+        raise EnrolmentError("a server of a clustered site cannot have the name of the site")
 
 
 def _read_ca(path: str) -> str:

@@ -44,7 +44,7 @@ async def create_hub_streams(client: JetStreamClient, declarations: Iterable[Str
 
 
 def _adapt_source(existing: JsonObject, wanted: JsonObject) -> JsonObject | None:
-    """A copy that was made for the shared credential needs the site's deliver prefix. It keeps its position."""
+    """A copy that was made before the site enrolled needs the site's deliver prefix. It keeps its position."""
     (source,) = msgspec.convert(wanted["sources"], list[_Source])
     entries = msgspec.convert(existing.get("sources") or [], list[JsonObject])
     for index, each in enumerate(msgspec.convert(entries, list[_Source])):

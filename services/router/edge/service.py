@@ -10,7 +10,6 @@ from typing import Final, assert_never
 import msgspec
 import trio
 
-from services.router.auth.directory import ListenerKind
 from services.router.auth.login_waits import AccountLookup
 from services.router.auth.result import Rejected
 from services.router.edge.admin import EnrolmentError, SiteAdmin
@@ -32,7 +31,7 @@ from services.shared.engine.native import MqttEngine
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.ticks import find_next_tick
 from services.shared.system import enrolment
-from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse
+from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse, format_server_label
 from services.shared.system.reports import Enrolment, InvitedSite
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About
@@ -201,7 +200,8 @@ class EdgeService:
             if isinstance(new, Rejected) or new == old:
                 return new
             if await store.records.replace(new, seq=seq):
-                self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {new.key}")
+                key = login.options.nkey
+                self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {key}")
                 self._announce_change()
 
     async def _serve_mirror(self, request: Delivery) -> None:
@@ -278,7 +278,6 @@ class EdgeService:
             options=self._config.options,
             edge=self._require_edge(),
             port=self._port,
-            admits_anonymous=not self._leafnodes.directory.listeners[ListenerKind.LEAF].auth_advertised,
             client=store.client,
             records=store.records,
         )
@@ -300,7 +299,9 @@ class EdgeService:
         return response
 
     def _list_connected(self) -> dict[str, str]:
-        return {each.name: self._leafnodes.server.server_name for each in self._leafnodes.enrolled.values()}
+        names = [each.name for each in self._leafnodes.enrolled.values()]
+        names += [format_server_label(peer.name, peer.member) for peer in self._leafnodes.registry if peer.member]
+        return dict.fromkeys(names, self._leafnodes.server.server_name)
 
     def _report_connected(self, request: Delivery) -> None:
         self._peers.respond(request, msgspec.json.encode(self._list_connected()))

@@ -51,6 +51,7 @@ from services.router.leafnodes.site_rights import (
     encode_fixed_interest,
     has_expired,
     is_site_login,
+    name_site,
     refuse_site,
 )
 from services.router.leafnodes.sites import Sites
@@ -59,6 +60,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
+from services.shared.config.site_servers import replicate_template
 from services.shared.config.site_template import build_site_template
 from services.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
@@ -80,7 +82,9 @@ def format_loop_error(account: str) -> str:
 
 
 def _build_template(policy: LeafPolicy, site: SiteRecord) -> JsonObject | None:
-    return None if policy.edge is None else build_site_template(policy.edge, site.name)
+    if policy.edge is None:
+        return None
+    return replicate_template(build_site_template(policy.edge, site.name), servers=len(site.servers))
 
 
 class LeafConnectHandler:
@@ -344,7 +348,7 @@ class LeafConnectHandler:
             refusal = refuse_site(connect.name, "this node has no `edge` block", is_known=False)
             self.finish_site_login(SiteLogin(pending, connect, connect_options), refusal)
         else:
-            self.on_site_login(SiteLogin(pending, connect, connect_options))
+            self.on_site_login(SiteLogin(pending, name_site(connect), connect_options))
         return True
 
     def _build_login(self, pending: PendingLeaf, connect: LeafConnect, options: ConnectOptions) -> Login:
@@ -468,6 +472,7 @@ class LeafConnectHandler:
             ip=pending.ip,
             port=pending.port,
             name=connect.name,
+            member=connect.member,
             server_id=connect.server_id,
             cluster=connect.cluster,
             account=account.name,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from types import MappingProxyType
 from typing import Final
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from services.router.auth.directory import (
     AUTH_TIMEOUT_NS,
     AuthDirectory,
+    ConnectionType,
     ListenerKind,
     ListenerPolicy,
     User,
@@ -110,9 +111,7 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
         open_accounts=open_accounts,
         offers_jetstream=(is_declared or has_jetstream) and not open_accounts,
         extends_hub=extends_hub,
-        directory=_with_leafnode_users(leafnodes, directory)
-        if leafnodes.users
-        else _with_client_users(options, leafnodes, directory),
+        directory=_choose_users(options, leafnodes, directory),
         default_account=leafnodes.account or GLOBAL_ACCOUNT,
         auth_timeout_ns=leaf_auth_timeout_ns(leafnodes),
         min_version=leafnodes.min_version,
@@ -136,6 +135,42 @@ def leaf_auth_timeout_ns(leafnodes: LeafnodesOptions) -> int:
     return leafnodes.auth_timeout_ns or default_auth_timeout_ns(leafnodes.tls)
 
 
+def _choose_users(options: Options, leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
+    if leafnodes.users:
+        return _with_leafnode_users(leafnodes, directory)
+    if options.fleet.edge is not None and not directory.operator_mode:
+        return _with_users_for_leafnodes(leafnodes, directory)
+    return _with_client_users(options, leafnodes, directory)
+
+
+def _with_users_for_leafnodes(leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
+    """Sites reach a hub's port from anywhere. It admits nobody without credentials, and no login meant for clients."""
+
+    def select(users: Mapping[str, User]) -> Mapping[str, User]:
+        return MappingProxyType({name: user for name, user in users.items() if _is_for_leafnodes(user)})
+
+    return replace(
+        directory,
+        users=select(directory.users),
+        nkeys=select(directory.nkeys),
+        names=tuple((name, user) for name, user in directory.names if _is_for_leafnodes(user)),
+        listeners=MappingProxyType({ListenerKind.LEAF: _require_users(leafnodes)}),
+    )
+
+
+def _is_for_leafnodes(user: User) -> bool:
+    return not user.connection_types.isdisjoint((ConnectionType.LEAFNODE, ConnectionType.LEAFNODE_WS))
+
+
+def _require_users(leafnodes: LeafnodesOptions) -> ListenerPolicy:
+    return ListenerPolicy(
+        auth_required=True,
+        auth_advertised=True,
+        auth_timeout_ns=AUTH_TIMEOUT_NS,
+        map_certificates=maps_certificates(leafnodes.tls),
+    )
+
+
 def _with_client_users(options: Options, leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
     policy = replace(
         directory.listeners[ListenerKind.CLIENT],
@@ -147,12 +182,6 @@ def _with_client_users(options: Options, leafnodes: LeafnodesOptions, directory:
 
 def _with_leafnode_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
     users = [_user(user) for user in leafnodes.users]
-    policy = ListenerPolicy(
-        auth_required=True,
-        auth_advertised=True,
-        auth_timeout_ns=AUTH_TIMEOUT_NS,
-        map_certificates=maps_certificates(leafnodes.tls),
-    )
     if directory.callout is not None:
         # These users bypass the auth callout, and may forward the callout requests of their own servers.
         accounts = {name: replace(account, has_callout=False) for name, account in directory.accounts.items()}
@@ -162,7 +191,7 @@ def _with_leafnode_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) 
         users=MappingProxyType({user.name: user for user in users if user.kind is UserKind.PASSWORD}),
         nkeys=MappingProxyType({user.name: user for user in users if user.kind is UserKind.NKEY}),
         names=(),
-        listeners=MappingProxyType({ListenerKind.LEAF: policy}),
+        listeners=MappingProxyType({ListenerKind.LEAF: _require_users(leafnodes)}),
     )
 
 

@@ -92,6 +92,8 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     """The leafnode keeps its MQTT sessions at the hub, and asks which subjects the hub's streams store."""
     payload_limit_bytes: int = 0
     """The largest message that the leafnode accepts. Only natsfleet announces it."""
+    member: str = ""
+    """The server's own name, if it belongs to a clustered site. `name` is then that of the site."""
 
 
 class ConnectCredentials(Struct, frozen=True, kw_only=True):

@@ -40,6 +40,8 @@ class LeafPeer(Struct, frozen=True, kw_only=True):
     compression: str = "not supported"
     version: str = ""
     tls: tuple[str, str] = ("", "")
+    member: str = ""
+    """The server's own name, if it belongs to a clustered site. `name` is then that of the site."""
 
     @property
     def log_prefix(self) -> str:
@@ -52,7 +54,9 @@ class LeafPeer(Struct, frozen=True, kw_only=True):
 
     @property
     def site(self) -> Site:
-        return Site(SiteName(self.account, self.cluster, self.name), self.server_id, self.ip)
+        # The servers of a clustered site are no duplicates of each other. No real cluster has a space in its name.
+        cluster = f"{self.cluster} {self.member}" if self.member else self.cluster
+        return Site(SiteName(self.account, cluster, self.name), self.server_id, self.ip)
 
     @property
     def metadata(self) -> ConnectionMetadata:
@@ -125,6 +129,7 @@ class LeafRegistry:
             same = (existing.name, existing.cluster, existing.account) == (peer.name, peer.cluster, peer.account)
             if (
                 same
+                and existing.member == peer.member
                 and not existing.solicited
                 and peer.remote_account
                 and existing.remote_account == peer.remote_account

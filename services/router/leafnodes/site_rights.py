@@ -52,6 +52,13 @@ def is_site_login(options: ConnectOptions) -> bool:
     return subjects.SITE_USER in (options.user, options.auth_token)
 
 
+def name_site(connect: LeafConnect) -> LeafConnect:
+    """Give a CONNECT the name of its site. The servers of a clustered site have that as their cluster and domain."""
+    if connect.domain and connect.domain == connect.cluster != connect.name:
+        return replace(connect, name=connect.domain, member=connect.name)
+    return connect
+
+
 def refuse_site(name: str, cause: str, *, is_known: bool) -> Rejected:
     """Only a device that has the site's token or key is told the cause."""
     return Rejected(
@@ -74,7 +81,7 @@ def check_claim(login: SiteLogin) -> Rejected | None:
     ):
         return refuse_site(connect.name, "it has not signed the nonce with an nkey", is_known=False)
     if connect.is_hub or not {connect.domain, connect.cluster} <= {"", connect.name}:
-        cause = "an enrolled site is one server, and not a hub, whose domain and cluster name equal its name"
+        cause = "an enrolled site is no hub, and its domain and cluster name equal its name"
         return refuse_site(connect.name, cause, is_known=True)
     return None
 
@@ -84,15 +91,19 @@ def check_record(login: SiteLogin, record: SiteRecord | None, now_s: float) -> S
     name, key = login.connect.name, login.options.nkey
     if record is None:
         return refuse_site(name, "it has not been added", is_known=False)
-    if key != record.key and not hmac.compare_digest(hash_secret(login.options.password), record.token_sha256):
+    server = login.connect.member or name
+    known_key = record.find_key(server)
+    if key != known_key and not hmac.compare_digest(hash_secret(login.options.password), record.token_sha256):
         return refuse_site(name, "it has neither the site's key nor its latest join token", is_known=False)
     if record.revoked_s:
         return refuse_site(name, "the site has been revoked", is_known=True)
-    if record.key not in ("", key):
+    if known_key is None:
+        return refuse_site(name, "the site was added without a server of this name", is_known=True)
+    if known_key not in ("", key):
         return refuse_site(name, "another device has used the join token", is_known=True)
-    if record.find_state(now_s) == "expired":
+    if not known_key and now_s >= record.expires_s:
         return refuse_site(name, "the join token has expired", is_known=True)
-    return replace(record, key=key, joined_s=record.joined_s or int(now_s))
+    return replace(record.with_key(server, key), joined_s=record.joined_s or int(now_s))
 
 
 def find_account(edge: EdgeOptions, directory: AuthDirectory) -> Account | None:

@@ -67,6 +67,7 @@ class Sites:
         # A site that sends a status names its own version there, and must not appear with a second one until then.
         version = "" if sends_status else make_printable(peer.version, SITE_NAME_CHARS_MAX)
         site = EdgeSite(peer.name, peer.account, peer.ip, "", peer.started_ns / 1e9, nats_version=version)
+        site = replace(site, member=peer.member)
         self._connections[peer.cid] = _Connection(site, sends_status)
 
     def find(self, cid: int) -> EdgeSite | None:

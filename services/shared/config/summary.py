@@ -34,6 +34,8 @@ class Summary(Struct, frozen=True, kw_only=True):
     route_logins: list[str]
     accepted_route_logins: list[str]
     """Empty if routes need no login, or if the password is a hash."""
+    leafnode_users: list[str]
+    """The names in the `authorization` block of `leafnodes`."""
     max_file_store: int
     max_memory_store: int
 
@@ -56,6 +58,7 @@ def summarize(options: Options) -> Summary:
         listeners=_list_listeners(options),
         route_logins=_list_route_logins(cluster) if cluster else [],
         accepted_route_logins=_list_accepted_route_logins(cluster) if cluster else [],
+        leafnode_users=[each.nkey or each.user for each in options.leafnodes.users] if options.leafnodes else [],
         max_file_store=jetstream.max_file_bytes if jetstream else -1,
         max_memory_store=jetstream.max_memory_bytes if jetstream else -1,
     )

@@ -6,6 +6,7 @@ from collections.abc import Container, Iterable, Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from services.shared.problems.clustered_sites import combine_members
 from services.shared.problems.formatting import format_bytes, format_duration
 from services.shared.problems.kinds import Problem, build_problem
 from services.shared.system.reports import EdgeSite, RouterReport, SiteBacklog, StreamName
@@ -46,6 +47,7 @@ class AgedBacklog(NamedTuple):
 def merge_sites(routers: Iterable[RouterReport]) -> list[EdgeSite]:
     """Return each site once: its newest connection to any of the nodes, or else its last departure."""
     reported = [site for router in routers for site in (*router.connected_leafnodes, *router.departed_leafnodes)]
+    reported = combine_members(reported)
     reported.sort(key=lambda site: (site.is_connected, site.since_s))
     addresses = {(site.ip, site.account) for site in reported if site.is_connected}
     latest = {(site.label, site.account): site for site in reported}

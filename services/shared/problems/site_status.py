@@ -60,6 +60,9 @@ def _find_problems(
     yield from check_credentials({name: router}, now_s)
     yield from check_router(name, router, now_s)
     yield from check_jetstream(jetstream, sites=set(router.expected_leafnodes)) if jetstream else ()
+    if router.unreachable_routes:
+        routes = ", ".join(router.unreachable_routes)
+        yield build_problem("RouteDown", f"{name} has no route to {routes}", "Another server of the site is away.")
     if is_down:
         yield build_problem("NodeUnhealthy", f"JetStream is down on {name}", "Its jetstream_node does not answer.")
 

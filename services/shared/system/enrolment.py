@@ -6,6 +6,7 @@ import hashlib
 from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.shared.wire.go_json.fields import JsonObject
 
@@ -15,8 +16,18 @@ ENDPOINT: Final = "EDGE"
 SiteState: TypeAlias = Literal["invited", "expired", "joined", "revoked"]
 
 
+class SiteServer(Struct, frozen=True, omit_defaults=True):
+    """One server of a clustered site. `key` is empty until it has used its token."""
+
+    name: str
+    key: str = ""
+
+
 class SiteRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The JSON keys are stored (docs/formats.md). `key` is empty until a device has used the token."""
+    """The JSON keys are stored (docs/formats.md). `key` is empty until a device has used the token.
+
+    A clustered site has `servers`, and its `key` is that of the first one to join.
+    """
 
     name: str
     group: str = ""
@@ -26,6 +37,7 @@ class SiteRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     added_s: int = 0
     joined_s: int = 0
     revoked_s: int = 0
+    servers: tuple[SiteServer, ...] = ()
 
     def find_state(self, now_s: float) -> SiteState:
         if self.revoked_s:
@@ -33,6 +45,21 @@ class SiteRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.joined_s:
             return "joined"
         return "invited" if self.key or now_s < self.expires_s else "expired"
+
+    def find_key(self, server: str) -> str | None:
+        """Return the key of one of the site's servers, which may be empty, or None if it has no such server."""
+        if not self.servers:
+            return self.key if server == self.name else None
+        return next((each.key for each in self.servers if each.name == server), None)
+
+    def with_key(self, server: str, key: str) -> SiteRecord:
+        servers = tuple(SiteServer(server, key) if each.name == server else each for each in self.servers)
+        return replace(self, key=self.key or key, servers=servers)
+
+
+def format_server_label(site: str, server: str) -> str:
+    """Return the name under which the hub lists the link of one server of a clustered site."""
+    return f"{site}/{server}"
 
 
 def hash_secret(secret: str) -> str:
@@ -50,6 +77,8 @@ class AddSite(Struct, frozen=True, kw_only=True, tag="add"):
     replaces: bool = False
     urls: list[str] = []
     allows_plaintext: bool = False
+    servers: list[str] = []
+    """The names of the servers of a clustered site."""
 
 
 class RevokeSite(Struct, frozen=True, tag="revoke"):
@@ -82,7 +111,10 @@ class HubDetails(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class SiteResponse(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The response to any request. `after` continues a list, and `connected` has each site's hub node."""
+    """The response to any request. `after` continues a list, and `connected` has each site's hub node.
+
+    For a clustered site, it also has the node of each server, under that server's label.
+    """
 
     error: str = ""
     warnings: list[str] = []

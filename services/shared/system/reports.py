@@ -140,6 +140,8 @@ class EdgeSite(msgspec.Struct, frozen=True, omit_defaults=True):
     settings: str = ""
     """For an enrolled site, the revision of its settings and how they compare with the hub's."""
     takes_settings: bool = False
+    member: str = ""
+    """The server whose connection this is, if the site has several."""
 
     @property
     def is_connected(self) -> bool:

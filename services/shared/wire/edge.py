@@ -19,9 +19,14 @@ _RESERVED: Final = ("ACK", "API", "EDGE", "EVENT", "FC", "M", "S", "SNAPSHOT")
 """A site's name is its JetStream domain, and these tokens have another meaning after `$JS.`."""
 
 
+def is_name(text: str) -> bool:
+    """Return whether a text has the form of the name of a site, or of one of its servers."""
+    return _NAME.fullmatch(text) is not None
+
+
 def find_name_error(name: str) -> str | None:
     """Return why a text cannot name a site."""
-    if not _NAME.fullmatch(name):
+    if not is_name(name):
         return (
             f"the name of a site has 1 to {NAME_CHARS_MAX} letters, digits, - and _, and starts with a letter or digit"
         )

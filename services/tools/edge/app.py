@@ -20,6 +20,7 @@ from services.tools.admin import choose_connection
 from services.tools.command import run_command
 from services.tools.edge import hub, settings_commands
 from services.tools.edge.join import set_up_site
+from services.tools.edge.site_cluster import parse_servers
 from services.tools.edge.site_files import SITE_FILE
 from services.tools.tasks import run_async
 
@@ -77,7 +78,8 @@ def build_parser() -> argparse.ArgumentParser:
     add.add_argument(
         "name",
         metavar="NAME",
-        help=f"the site's server name and JetStream domain, of up to {NAME_CHARS_MAX} letters, digits, - and _",
+        help=f"the site's JetStream domain, and its server or cluster name, "
+        f"of up to {NAME_CHARS_MAX} letters, digits, - and _",
     )
     add.add_argument(
         "--hub",
@@ -100,7 +102,14 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="allow a leafnode port without TLS, at which the site cannot verify the hub",
     )
-    add.add_argument(
+    kind = add.add_mutually_exclusive_group()
+    kind.add_argument(
+        "--servers",
+        type=parse_servers,
+        metavar="SERVER=HOST:PORT,...",
+        help="make the site a cluster of these servers, which reach each other at these addresses",
+    )
+    kind.add_argument(
         "--nats-server",
         type=Path,
         metavar="DIR",
@@ -158,4 +167,6 @@ async def _manage(options: argparse.Namespace) -> Mapping[str, object]:
         )
         if options.nats_server is not None:
             return await hub.add_plain_site(client, request, options.nats_server)
+        if options.servers is not None:
+            return await hub.add_clustered_site(client, request, options.servers)
         return await hub.add_site(client, request)

@@ -67,7 +67,8 @@ def _log_in(url: LeafUrl, token: JoinToken, seed: str) -> None:
             sock = _start_tls(sock, url, token)
         signature = base64.urlsafe_b64encode(sign(seed, info.nonce.encode())).decode().rstrip("=")
         login = {"user": SITE_USER, "pass": token.secret, "nkey": public_key(seed), "sig": signature}
-        connect = {"version": COMPATIBLE_RELEASE, "name": token.name, "headers": True, **login}
+        names = {"name": token.server_name, "cluster": token.name, "domain": token.name}
+        connect = {"version": COMPATIBLE_RELEASE, "headers": True, **names, **login}
         # Otherwise the hub would take the site for a nats-server until its server has connected.
         connect |= {"sends_status": True, "takes_settings": True}
         sock.sendall(f"CONNECT {json.dumps(connect)}\r\n".encode())

@@ -22,6 +22,7 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress
 from services.tools.edge.join_token import JoinToken, encode_token
 from services.tools.edge.settings_client import format_time
+from services.tools.edge.site_cluster import create_memberships
 from services.tools.edge.site_files import PLAIN_FILE, write_plain_site
 from services.tools.init.directory import SecretsDirectory
 
@@ -72,6 +73,24 @@ async def add_site(client: Client, request: AddSite) -> Mapping[str, object]:
     return {"name": request.name, "token": token, "command": command, "expires": expires, "warnings": response.warnings}
 
 
+async def add_clustered_site(client: Client, request: AddSite, routes: Mapping[str, str]) -> Mapping[str, object]:
+    """Add a site of several servers, and print the command that each one runs."""
+    secret = secrets.token_urlsafe(SECRET_BYTES)
+    request = replace(request, token_sha256=enrolment.hash_secret(secret), servers=list(routes))
+    response, hub = await _add(client, request)
+    if not response.records[0].servers:
+        raise CommandError("the node has added a site of one server, because its release knows no others; upgrade it")
+    expires, servers = format_time(response.records[0].expires_s), list[dict[str, str]]()
+    _note(f"Run each command on its server. The tokens admit one device for each server, until {expires}.")
+    for membership in create_memberships(routes):
+        token = encode_token(JoinToken(name=request.name, secret=secret, hub=hub, cluster=membership))
+        command = f"natsfleet edge join {token}"
+        _note(f"\nOn {membership.server}:")
+        progress(command)
+        servers.append({"name": membership.server, "token": token, "command": command})
+    return {"name": request.name, "servers": servers, "expires": expires, "warnings": response.warnings}
+
+
 async def add_plain_site(client: Client, request: AddSite, directory: Path) -> Mapping[str, object]:
     """Add a site that runs nats-server, and write its files. Their key takes the place of a token."""
     files = SecretsDirectory(directory)
@@ -112,5 +131,5 @@ async def read_records(client: Client) -> tuple[list[SiteRecord], list[str]]:
 
 
 async def read_connected(client: Client) -> dict[str, str]:
-    """Return the hub's node for each site that is connected."""
+    """Return the hub's node for each site that is connected, and for each server of a clustered one."""
     return (await _ask(client, enrolment.ListConnected())).connected

@@ -38,6 +38,10 @@ def set_up_site(directory: Path, text: str | None) -> str:
     assert token is not None, "one of them was checked above"
     if earlier is not None and earlier.name != token.name:
         raise CommandError(f"{directory} belongs to the site {earlier.name}; give {token.name} another --dir")
+    if earlier is not None and earlier.server_name != token.server_name:
+        raise CommandError(
+            f"{directory} belongs to the server {earlier.server_name}; give {token.server_name} another --dir"
+        )
     _check_stopped(directory / "jetstream", token.name)
     if earlier is not None and not files.has("site.nk") and token == earlier:
         raise CommandError(

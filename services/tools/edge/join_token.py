@@ -15,6 +15,7 @@ from services.shared.system.enrolment import HubDetails
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.edge import find_name_error
 from services.shared.wire.untrusted_json import decode_json
+from services.tools.edge.site_cluster import Membership
 
 PREFIX: Final = "nfj1."
 """The number is the version of the format."""
@@ -25,8 +26,13 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     secret: str
     hub: HubDetails
+    cluster: Membership | None = None
 
     __repr__ = repr_without("secret")
+
+    @property
+    def server_name(self) -> str:
+        return self.name if self.cluster is None else self.cluster.server
 
 
 def encode_token(token: JoinToken) -> str:
@@ -43,7 +49,8 @@ def decode_token(text: str) -> JoinToken:
         data = decompressor.decompress(base64.urlsafe_b64decode(text.removeprefix(PREFIX) + "=="), BYTES_MAX)
         token = decode_json(data, JoinToken, bytes_max=BYTES_MAX)
         urls = [parse_leaf_url(url) for url in token.hub.urls]
-        if decompressor.eof and urls and not find_name_error(token.name):
+        has_valid_cluster = token.cluster is None or token.cluster.is_valid()
+        if decompressor.eof and urls and has_valid_cluster and not find_name_error(token.name):
             return token
     except (binascii.Error, zlib.error, ValueError):
         pass

@@ -25,6 +25,7 @@ from services.tools.command import progress
 from services.tools.edge.hub import read_connected, read_records
 from services.tools.edge.overview import Site, join_sites
 from services.tools.edge.settings_client import ask_settings, format_names, format_table, format_time
+from services.tools.edge.site_cluster import describe_links
 from services.tools.edge.trust import assess_trust
 
 
@@ -59,22 +60,23 @@ async def list_sites(client: Client) -> Mapping[str, object]:
                 warnings.append(f"the CA {ca.subject} is not yet trusted by {format_names(ca.lacking)}")
     for warning in warnings:
         print(f"Warning: {warning}.", file=sys.stderr, flush=True)
-    rows = [_describe(site, connected.get(site.record.name, "")) for site in sites]
+    rows = [_describe(site, connected) for site in sites]
     headings = ("SITE", "STATE", "NODE", "GROUP", "TIME", "VERSION", "REVISION", "SETTINGS", "BACKLOG", "LAST CONTACT")
     progress(format_table([headings, *map(_list_cells, rows)]) if rows else "No site has been added.")
     return {"sites": msgspec.to_builtins(rows)}
 
 
-def _describe(site: Site, node: str) -> _Row:
+def _describe(site: Site, connected: Mapping[str, str]) -> _Row:
     record = site.record
+    links = describe_links(record, connected)
     state: str = record.find_state(time.time())
     if state == "joined":
-        state = "connected" if node else "disconnected"
+        state = links.state
     time_s = record.revoked_s or record.joined_s or record.expires_s
     return _Row(
         name=record.name,
         state=state,
-        node=node,
+        node=links.nodes,
         group=record.group,
         time=format_time(time_s) if time_s else "",
         key=record.key,
@@ -99,7 +101,7 @@ async def show_status(client: Client, name: str) -> Mapping[str, object]:
         raise CommandError(f"there is no site {name!r}; `natsfleet edge list` shows all")
     response = await ask_settings(client, ListServers(sites=[name], with_status=True))
     (site,) = join_sites(records, response.servers)
-    row = _describe(site, (await read_connected(client)).get(name, ""))
+    row = _describe(site, await read_connected(client))
     progress(f"{name} is {row.state}, and in {f'group {row.group}' if row.group else 'no group'}.")
     for view in site.servers:
         progress(f"\nServer {view.report.name.server}")

@@ -19,6 +19,7 @@ from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.site_settings import Offer
 from services.shared.wire.untrusted_json import decode_json
 from services.tools.edge.join_token import JoinToken
+from services.tools.edge.site_cluster import MIGRATION, Membership, build_cluster_block
 from services.tools.init.directory import SecretsDirectory, format_config
 
 SITE_FILE: Final = "site.conf"
@@ -41,15 +42,21 @@ lame_duck_grace_period: "5s"
 """
 
 
-def _format_identity(name: str, hub: HubDetails, *, secret: str, seed: str, directory: Path) -> str:
+def _format_identity(
+    name: str, hub: HubDetails, *, secret: str, seed: str, directory: Path, cluster: Membership | None = None
+) -> str:
     login = quote(SITE_USER, safe="$") + (f":{quote(secret, safe='')}" if secret else "")
     remote: JsonObject = {"urls": [url.replace("://", f"://{login}@", 1) for url in hub.urls], "nkey": seed}
     if any(url.startswith(("tls://", "wss://")) for url in hub.urls):
         ca = {"ca_file": str(directory / CA_FILE)} if hub.ca_pem else {}
         is_first = hub.is_tls_first and hub.urls[0].startswith("tls://")
         remote["tls"] = {**ca, "timeout": TLS_TIMEOUT_S} | ({"handshake_first": True} if is_first else {})
+    server: JsonObject = {"server_name": name}
+    if cluster is not None:
+        server = {"server_name": cluster.server, "cluster": build_cluster_block(name, cluster)}
+        remote |= MIGRATION
     return format_config(
-        server_name=name,
+        **server,
         jetstream={"store_dir": str(directory), "domain": name},
         # The hub accepts only ack subjects that have the site's name in them.
         feature_flags={"js_ack_fc_v2": True},
@@ -63,7 +70,9 @@ def write_site(files: SecretsDirectory, directory: Path, token: JoinToken, *, se
         files.write(CA_FILE, token.hub.ca_pem)
     if is_new_token or not files.has(TEMPLATE_FILE):
         files.write(TEMPLATE_FILE, format_template_file(token.hub.template))
-    identity = _format_identity(token.name, token.hub, secret=token.secret, seed=seed, directory=directory)
+    identity = _format_identity(
+        token.name, token.hub, secret=token.secret, seed=seed, directory=directory, cluster=token.cluster
+    )
     fleet = format_config(fleet={"data_dir": str(directory), "template_file": str(directory / TEMPLATE_FILE)})
     files.write(
         HUB_FILE, f"# `natsfleet edge join` replaces this file. It has the site's private key.\n{identity}\n{fleet}"

@@ -1,1 +1,1 @@
-"""`natsfleet init`: generates the secrets that the configurations in `deploy/cluster` and `deploy/edge` include."""
+"""`natsfleet init`: generates the secrets that the configurations in `deploy/cluster` include."""

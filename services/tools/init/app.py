@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import re
 from pathlib import Path
 
 from services.shared.client.errors import CommandError
@@ -11,22 +10,16 @@ from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind
 from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import progress, run_command
+from services.tools.init.addresses import is_address
 from services.tools.init.certificates import issue_hub_certificate
-from services.tools.init.directory import (
-    SecretsDirectory,
-    format_config,
-    format_edge_login,
-    write_leafnode_users,
-    write_routes,
-    write_system_users,
-)
+from services.tools.init.directory import SecretsDirectory, write_routes, write_system_users
 from services.tools.init.operator import create_operator
 
 
 def build_parser() -> argparse.ArgumentParser:
     parser = command_parser(
         "natsfleet init",
-        "Generates DIR/secrets and DIR/edge-secrets. A later run keeps all keys and passwords.",
+        "Generates DIR/secrets. A later run keeps all keys and passwords.",
         example="natsfleet init /etc/natsfleet --routes a:6222,b:6222,c:6222 --leafnodes a:7422,b:7422,c:7422",
     )
     parser.add_argument("directory", metavar="DIR", type=Path, help="the directory for the secrets")
@@ -52,7 +45,7 @@ def main(arguments: list[str]) -> int:
             _generate(options)
         except (ValueError, NkeyError) as error:
             raise CommandError(f"cannot generate the secrets in {options.directory}: {error}") from None
-        return {name.replace("-", "_"): str(options.directory / name) for name in ("secrets", "edge-secrets")}
+        return {"secrets": str(options.directory / "secrets")}
 
     return run_command(parser.prog, run, as_json=options.json)
 
@@ -60,27 +53,19 @@ def main(arguments: list[str]) -> int:
 def _parse_addresses(text: str) -> list[str]:
     addresses = [address.strip() for address in text.split(",")]
     for address in addresses:
-        if not re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d{1,5}", address, re.ASCII):
+        if not is_address(address):
             raise argparse.ArgumentTypeError(f"{address!r} is not HOST:PORT")
     return addresses
 
 
 def _generate(options: argparse.Namespace) -> None:
-    hub, edge = SecretsDirectory(options.directory / "secrets"), SecretsDirectory(options.directory / "edge-secrets")
+    hub = SecretsDirectory(options.directory / "secrets")
     hub.password("route")
-    hub.password("edge")
     hub.seed("system", KeyKind.USER)
     write_routes(hub, options.routes)
-    write_leafnode_users(hub)
     write_system_users(hub)
     hosts = [*(address.rpartition(":")[0] for address in options.leafnodes), *options.host]
-    edge.write("ca.pem", issue_hub_certificate(hub, [host.strip("[]") for host in hosts]))
+    issue_hub_certificate(hub, [host.strip("[]") for host in hosts])
     if options.operator:
-        edge.write("edge.creds", create_operator(hub))
-        remote = format_config(
-            urls=[f"tls://{listener}" for listener in options.leafnodes], credentials="edge-secrets/edge.creds"
-        )
-    else:
-        remote = format_config(urls=[f"tls://{format_edge_login(hub)}@{listener}" for listener in options.leafnodes])
-    edge.write("hub.conf", remote)
+        create_operator(hub)
     progress(f"Secrets are in {options.directory / 'secrets'}")

@@ -22,8 +22,8 @@ _PEM: Final = serialization.Encoding.PEM
 _CA_NAME: Final = x509.Name.from_rfc4514_string("CN=natsfleet leafnode CA")
 
 
-def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> str:
-    """Issue `hub.pem` for these hosts, unless it has half of its lifetime left. Return the CA certificate."""
+def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> None:
+    """Issue `hub.pem` for these hosts, unless it has half of its lifetime left."""
     ca_key = _load_or_create_key(directory, "ca")
 
     def sign(builder: x509.CertificateBuilder, lifetime: timedelta) -> str:
@@ -42,7 +42,6 @@ def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> 
     ca_pem = directory.read_or_create("ca.pem", lambda: sign(ca, CA_LIFETIME))
     if not directory.has("hub.pem") or not _is_current(directory.read("hub.pem"), key, names, ca_pem):
         directory.write("hub.pem", sign(hub, HUB_LIFETIME))
-    return ca_pem
 
 
 def _is_current(pem: str, key: ec.EllipticCurvePublicKey, names: x509.SubjectAlternativeName, ca_pem: str) -> bool:

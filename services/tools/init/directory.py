@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import secrets
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -21,9 +20,7 @@ NEXT: Final = ".next"
 PREVIOUS: Final = ".previous"
 """The suffix of a value that has been replaced, but is still accepted."""
 ROUTE_FILE: Final = "route.password"
-EDGE_FILE: Final = "edge.password"
 SYSTEM_FILE: Final = "system.nk"
-_NAMED_PASSWORD: Final = re.compile(r"(edge-[0-9a-f]{8})\.[0-9a-f]+")
 
 
 class SecretsDirectory:
@@ -81,11 +78,6 @@ class SecretsDirectory:
         return self.read_or_create(f"{name}.nk", lambda: nkeys.generate(kind, entropy=os.urandom(nkeys.RAW_BYTES)))
 
 
-def edge_user(password: str) -> str:
-    """Return the user of an edge password. A replacement begins with a name of its own, so that both can be accepted."""
-    return found[1] if (found := _NAMED_PASSWORD.fullmatch(password)) else "edge"
-
-
 def write_routes(hub: SecretsDirectory, addresses: Iterable[str]) -> None:
     """Write `routes.conf` for these HOST:PORT addresses."""
     password, *others = hub.accepted(ROUTE_FILE)
@@ -94,21 +86,9 @@ def write_routes(hub: SecretsDirectory, addresses: Iterable[str]) -> None:
     hub.write("routes.conf", format_config(authorization=authorization, routes=routes))
 
 
-def write_leafnode_users(hub: SecretsDirectory) -> None:
-    """Write `leafnodes.conf`."""
-    users = [{"user": edge_user(password), "password": password} for password in hub.accepted(EDGE_FILE)]
-    hub.write("leafnodes.conf", format_config(authorization={"users": users} if users[1:] else users[0]))
-
-
 def write_system_users(hub: SecretsDirectory) -> None:
     """Write `system.conf`."""
     hub.write("system.conf", format_config(users=[{"nkey": public_key(seed)} for seed in hub.accepted(SYSTEM_FILE)]))
-
-
-def format_edge_login(hub: SecretsDirectory) -> str:
-    """Return the USER:PASSWORD of an edge site's URLs."""
-    password = hub.read(EDGE_FILE)
-    return f"{edge_user(password)}:{quote(password, safe='')}"
 
 
 def format_config(**options: object) -> str:

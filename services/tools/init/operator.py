@@ -17,20 +17,18 @@ _ACCOUNT_LIMITS: Final = _USER_LIMITS | dict.fromkeys(("imports", "exports", "co
 _JETSTREAM_LIMITS: Final = dict.fromkeys(("mem_storage", "disk_storage", "streams", "consumer"), -1)
 
 
-def create_operator(directory: SecretsDirectory) -> str:
-    """Write `operator.conf` and the keys and JWTs that `nsc` can import. Return the edge site's credentials."""
+def create_operator(directory: SecretsDirectory) -> None:
+    """Write `operator.conf` and the keys and JWTs that `nsc` can import."""
     operator = directory.seed("operator", KeyKind.OPERATOR)
     system, app = directory.seed("SYS", KeyKind.ACCOUNT), directory.seed("APP", KeyKind.ACCOUNT)
 
     def token(name: str, seed: str, **claims: object) -> str:
         return directory.read_or_create(f"{name}.jwt", lambda: _issue(name, seed, operator, claims))
 
-    def user(name: str, account: str, **claims: object) -> str:
+    def user(name: str, account: str) -> None:
         seed = directory.seed(f"{name}-user", KeyKind.USER)
-        jwt = _issue(name, seed, account, {"type": "user", **_USER_LIMITS, **claims})
-        return directory.read_or_create(
-            f"{name}.creds", lambda: _armor("NATS USER JWT", jwt) + _armor("USER NKEY SEED", seed)
-        )
+        jwt = _issue(name, seed, account, {"type": "user", **_USER_LIMITS})
+        directory.read_or_create(f"{name}.creds", lambda: _armor("NATS USER JWT", jwt) + _armor("USER NKEY SEED", seed))
 
     preload = {
         public_key(system): token("SYS", system, type="account", limits=_ACCOUNT_LIMITS),
@@ -40,7 +38,6 @@ def create_operator(directory: SecretsDirectory) -> str:
     directory.write("operator.conf", f'operator: "{jwt}"\nresolver_preload: {json.dumps(preload, indent=2)}')
     user("system", system)
     user("app", app)
-    return user("edge", app, allowed_connection_types=["LEAFNODE"])
 
 
 def _issue(name: str, subject_seed: str, issuer_seed: str, claims: Mapping[str, object]) -> str:

@@ -15,20 +15,16 @@ from services.shared.identity.errors import NkeyError
 from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import progress, run_command
 from services.tools.init.directory import (
-    EDGE_FILE,
     NEXT,
     PREVIOUS,
     ROUTE_FILE,
     SYSTEM_FILE,
     SecretsDirectory,
-    edge_user,
-    format_edge_login,
-    write_leafnode_users,
     write_routes,
     write_system_users,
 )
 
-_FILES: Final = {"route": ROUTE_FILE, "edge": EDGE_FILE, "system": SYSTEM_FILE}
+_FILES: Final = {"route": ROUTE_FILE, "system": SYSTEM_FILE}
 _STEPS: Final = {
     "show": "change nothing",
     "stage": "accept a new value too",
@@ -39,10 +35,9 @@ _STEPS: Final = {
 
 
 class SecretState(TypedDict):
-    """The output of `--json`. `state` is "single", "staged" or "switched". `other_user` is that of the unused password."""
+    """The output of `--json`. `state` is "single", "staged" or "switched"."""
 
     state: str
-    other_user: str
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -52,7 +47,7 @@ def build_parser() -> argparse.ArgumentParser:
         example="natsfleet secret stage route /etc/natsfleet",
     )
     parser.add_argument("step", choices=_STEPS, help=". ".join(f"{name}: {text}" for name, text in _STEPS.items()))
-    parser.add_argument("name", choices=_FILES, help="the route password, the edge sites' password or the system user")
+    parser.add_argument("name", choices=_FILES, help="the route password or the system user")
     parser.add_argument("directory", metavar="DIR", type=Path, help="the directory that was given to `init`")
     parser.add_argument(
         "--stdin",
@@ -82,10 +77,8 @@ def _run(options: argparse.Namespace) -> SecretState:
     if not (path / file).exists():
         raise CommandError(f"{path / file} does not exist, so `natsfleet init` has not generated this secret there")
     hub = SecretsDirectory(path)
-    if options.name != "route" and hub.has("operator.conf"):
-        raise CommandError(
-            f"in operator mode the {options.name} user has a JWT; replace it with nsc (docs/howto/secure.md)"
-        )
+    if options.name == "system" and hub.has("operator.conf"):
+        raise CommandError("in operator mode the system user has a JWT; replace it with nsc (docs/howto/secure.md)")
     match options.step:
         case "stage" if hub.has(file + PREVIOUS):
             raise CommandError(f"the previous {options.name} secret is still accepted; retire it first")
@@ -99,11 +92,10 @@ def _run(options: argparse.Namespace) -> SecretState:
         case "retire":
             hub.remove(file + NEXT, file + PREVIOUS)
     if options.step != "show":
-        _regenerate(options.name, hub, options.directory / "edge-secrets")
+        _regenerate(options.name, hub)
     state = "staged" if hub.has(file + NEXT) else "switched" if hub.has(file + PREVIOUS) else "single"
     progress(f"The {options.name} secret is {state}")
-    others = hub.accepted(file)[1:] if options.name == "edge" else []
-    return SecretState(state=state, other_user=edge_user(others[0]) if others else "")
+    return SecretState(state=state)
 
 
 def _derive(name: str, entropy: bytes) -> str:
@@ -111,16 +103,11 @@ def _derive(name: str, entropy: bytes) -> str:
         raise ValueError(f"stdin must hold {2 * nkeys.RAW_BYTES} hex digits")
     if name == "system":
         return nkeys.generate(nkeys.KeyKind.USER, entropy=entropy)
-    return f"edge-{entropy[:4].hex()}.{entropy[4:].hex()}" if name == "edge" else entropy.hex()
+    return entropy.hex()
 
 
-def _regenerate(name: str, hub: SecretsDirectory, edge_path: Path) -> None:
+def _regenerate(name: str, hub: SecretsDirectory) -> None:
     if name == "route":
         write_routes(hub, re.findall(r'"nats://route:[^@"]*@([^"]+)"', hub.read("routes.conf")))
-    elif name == "system":
-        write_system_users(hub)
     else:
-        write_leafnode_users(hub)
-        if (edge_path / "hub.conf").exists():
-            edge, login = SecretsDirectory(edge_path), format_edge_login(hub)
-            edge.write("hub.conf", re.sub(r'(?<=tls://)edge[^@"]*(?=@)', login, edge.read("hub.conf")))
+        write_system_users(hub)

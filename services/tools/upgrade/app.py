@@ -34,9 +34,7 @@ def build_parser() -> argparse.ArgumentParser:
     goal.add_argument(
         "--apply", action="store_true", help="keep the build, and apply changed settings and compose files"
     )
-    goal.add_argument(
-        "--replace-secret", choices=SECRETS, help="use a new route password, edge password or system user"
-    )
+    goal.add_argument("--replace-secret", choices=SECRETS, help="use a new route password or system user")
     goal.add_argument("--retire-secret", choices=SECRETS, help="stop accepting the value that was replaced")
     goal.add_argument("--rollback", action="store_true", help="undo the last change, starting with a failed node")
     goal.add_argument("--finalize", action="store_true", help="allow the newest stored format; rules out a rollback")
@@ -148,7 +146,7 @@ def _reach_goal(options: argparse.Namespace, rollout: Rollout, deployment: Deplo
     if name := options.replace_secret or options.retire_secret or (options.rollback and journal.secret):
         secret = SecretChange(name, rollout, deployment, journal)
         if options.retire_secret:
-            return secret.retire(is_forced=name in options.allow_change, dry_run=options.dry_run)
+            return secret.retire(dry_run=options.dry_run)
         return (secret.roll_back if options.rollback else secret.replace)(dry_run=options.dry_run)
     if options.rollback:
         return rollout.roll_back(dry_run=options.dry_run)

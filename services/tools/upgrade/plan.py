@@ -14,6 +14,7 @@ from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_com
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.monitors import Monitors
 from services.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_storage_limits, compare_summaries
+from services.tools.upgrade.shared_credential import SharedCredential
 
 
 class BuildError(CommandError):
@@ -63,6 +64,7 @@ class Planner:
         self._monitors = monitors
         self._nodes = nodes
         self._tolerances = tolerances
+        self._shared_credential = SharedCredential(monitors, nodes)
         self._builds: dict[str, BuildInfo] = {}
 
     def fetch_changes(self, node: Node) -> ConfigChanges:
@@ -135,6 +137,7 @@ class Planner:
         risks += compare_storage_limits(
             running, wanted or running, self._monitors.fetch_varz(node).get("jetstream", {}).get("stats", {})
         )
+        risks += self._shared_credential.find_risks(changes["in_use"], wanted)
         is_final = changes_store_key(running, wanted or running)
         return Step(node, step.build, is_restart, reasons, risks, changes["files"], is_final)
 

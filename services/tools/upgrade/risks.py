@@ -28,6 +28,7 @@ class Summary(TypedDict, total=False):
     listeners: dict[str, str]
     route_logins: list[str]
     accepted_route_logins: list[str]
+    leafnode_users: list[str]
     max_file_store: int
     max_memory_store: int
 

@@ -17,11 +17,10 @@ from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 from services.tools.upgrade.rollout import Outcome, Rollout
 
-SECRETS: Final = ("route", "edge", "system")
+SECRETS: Final = ("route", "system")
 _ENTROPY_BYTES: Final = 32
 _NEXT_TASK: Final = {
     "route": "",
-    "edge": "Give each edge site the login in edge-secrets/hub.conf, and reload or restart it. ",
     "system": "Give secrets/system.nk to your own tools. ",
 }
 
@@ -30,7 +29,6 @@ class _State(TypedDict):
     """The output of `natsfleet secret --json`."""
 
     state: str
-    other_user: str
 
 
 class _Directory(NamedTuple):
@@ -84,20 +82,14 @@ class SecretChange:
             self._enter("undo", restarts=was_used and self._name == "route")
         return self._finish("undo", still_accepted="new")
 
-    def retire(self, *, is_forced: bool, dry_run: bool) -> Outcome:
+    def retire(self, *, dry_run: bool) -> Outcome:
         """Make the cluster accept only the value in use."""
         journal = self._journal
         if (journal.secret, journal.secret_step) != (self._name, "retire"):
             self._begin()
-            states = self._run("show")
-            if all(state["state"] == "single" for state in states):
+            if all(state["state"] == "single" for state in self._run("show")):
                 progress(f"Only one {self._name} secret is accepted, so there is nothing to retire.")
                 return self._outcome
-            if not is_forced and (sites := self._list_sites({state["other_user"] for state in states} - {""})):
-                raise CommandError(
-                    f"these edge sites still log in with the other password: {', '.join(sites)}. "
-                    f"{_NEXT_TASK['edge']}To disconnect them instead, add --allow-change edge"
-                )
         if dry_run:
             progress(f"Dry run: the other {self._name} secret would be retired.")
             return self._outcome
@@ -169,13 +161,3 @@ class SecretChange:
             )
             for node, path in directories.values()
         ]
-
-    def _list_sites(self, users: set[str]) -> list[str]:
-        sites = set()
-        for node in self._rollout.nodes if users else ():
-            if (response := self._rollout.monitors.fetch(node, "/leafz?auth=true")).status != 200:
-                raise CommandError(f"cannot list the leafnodes of {node.handle}: {response.text[:200]}")
-            sites |= {
-                leaf["name"] for leaf in json.loads(response.text)["leafs"] if leaf.get("authorized_user") in users
-            }
-        return sorted(map(ascii, sites))

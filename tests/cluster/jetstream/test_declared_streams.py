@@ -15,16 +15,19 @@ from tests.kit.jetstream_clusters import ACCOUNTS, RECOVERY_S, JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
-from tests.kit.servers import REPOSITORY, ServerKind, expect_start_failure, find_natsfleet
+from tests.kit.servers import ServerKind, expect_start_failure, find_natsfleet
 from tests.kit.tenants import OPERATOR, full_resolver, log_in_to_jetstream, log_in_to_system, memory_resolver, push
 from tests.kit.tools import Tool
 
 KIND = "DeclarationNotApplied"
 DAY_NS = 86_400 * 10**9
 JETSTREAM_LIMITS = dict.fromkeys(("mem_storage", "disk_storage", "streams", "consumer"), -1)
-[EDGE_DECLARATIONS] = [
-    each for each in (REPOSITORY / "deploy/edge/edge.conf").read_text().split("\n\n") if "fleet {" in each
-]
+EDGE_DECLARATIONS = """
+fleet {
+  streams { EVENTS { account: "$G", subjects: ["events.{{domain()}}.>"], max_age: 7d } }
+  buckets { settings { account: "$G", mirror { name: settings, domain: hub } } }
+}
+"""
 
 
 def declare(streams):
@@ -282,7 +285,7 @@ async def test_site_starts_without_its_hub_and_catches_up_in_both_directions(fle
         await site.wait_for_messages("KV_settings", 1, within_s=RECOVERY_S)
 
 
-async def test_site_with_accounts_of_its_own_starts_with_the_shipped_declarations(fleet):
+async def test_site_with_accounts_of_its_own_starts_with_declarations_for_the_global_account(fleet):
     fleet.start("shop", ACCOUNTS + fleet.jetstream("shop", "domain: shop") + EDGE_DECLARATIONS, monitoring=True)
     server = fleet["shop"]
     assert "The account has no JetStream" in (await until_problem(server, KIND))["cause"]

@@ -288,7 +288,7 @@ async def test_site_that_runs_nats_server(fleet: Deployment) -> None:
         await eventually(lambda: REVOKED in site.log_text())
 
 
-async def test_site_moves_from_the_shared_credential_without_copying_twice(fleet: Deployment) -> None:
+async def test_site_moves_from_a_leafnode_user_without_copying_twice(fleet: Deployment) -> None:
     hub = EdgeHub(fleet)
     remote = f'leafnodes {{ remotes: [{{ url: "nats://shared:shared@{hub.listeners["n1"]}" }}] }}'
     fleet.start("shop", fleet.jetstream("shop", "domain: shop") + remote)

@@ -45,7 +45,7 @@ FOREIGN_NAMES = re.compile(
 
 
 class ScriptedSite:
-    """A leafnode that logs in again when the hub closes its connection. Without a device, it has the shared credential."""
+    """A leafnode that logs in again when the hub closes its connection. Without a device, it has a leafnode user."""
 
     def __init__(self, node: Server, device: Device | None) -> None:
         self.device = device
@@ -399,7 +399,7 @@ async def test_site_reads_and_changes_nothing_beyond_its_grants(fleet: Deploymen
         await scene.check_grants()
 
 
-async def test_matrix_finds_every_kind_of_harm_over_the_shared_credential(fleet: Deployment) -> None:
+async def test_matrix_finds_every_kind_of_harm_over_a_leafnode_user(fleet: Deployment) -> None:
     async with open_scene(fleet, 1) as scene:
         allowed = scene.site.allowed
         await scene.site.aclose()

@@ -92,9 +92,9 @@ class ShippedHub:
 
     def _format_leafnodes(self, port: int) -> str:
         listener = self._read_shipped("leafnode-listener.conf").replace("$LEAFNODE_LISTEN", f'"127.0.0.1:{port}"')
-        login = f"authorization {{ user: {SHARED_USER}, password: {SHARED_USER} }}"
         if self.enrols:
-            return f"leafnodes {{\n{listener}\n{login} }}\n{self._read_shipped('sites.conf')}"
+            return f"leafnodes {{\n{listener} }}\n{self._read_shipped('sites.conf')}"
+        login = f"authorization {{ user: {SHARED_USER}, password: {SHARED_USER} }}"
         # nats-server has the ping options only at the top level.
         pings = [line for line in listener.splitlines() if line.startswith("ping_")]
         others = [line for line in listener.splitlines() if line not in pings]

@@ -59,7 +59,7 @@ class RealSite:
 
 
 def _write_shared_config(hub: ShippedHub, name: str, directory: Path, addresses: Sequence[str]) -> Path:
-    """Give a site the streams and timeouts of an enrolled one, and the shared credential."""
+    """Give a site the streams and timeouts of an enrolled one, and the leafnode user of a hub that runs nats-server."""
     urls = ", ".join(f'"tls://{SHARED_USER}:{SHARED_USER}@{address}"' for address in addresses)
     external = f'api: "$JS.hub.API", deliver: "{format_downward_prefix(name)}"'
     directory.mkdir()

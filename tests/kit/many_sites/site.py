@@ -60,7 +60,7 @@ _LINK_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceErr
 
 
 class Login(NamedTuple):
-    """Without a `secret` from a join token, the site uses the shared credential."""
+    """Without a `secret` from a join token, the site logs in as the leafnode user of a hub that runs nats-server."""
 
     name: str
     secret: str = ""

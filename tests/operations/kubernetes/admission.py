@@ -13,7 +13,7 @@ from tests.kit.network_namespaces import private_network
 from tests.kit.servers import REPOSITORY
 from tests.operations.host import get_page, run
 from tests.operations.kubernetes.api_server import ApiServer
-from tests.operations.kubernetes.chart import BACKUP, NAMESPACE, OPERATOR, TLS, build_helm_command, render
+from tests.operations.kubernetes.chart import BACKUP, HUB, NAMESPACE, OPERATOR, TLS, build_helm_command, render
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def build_pod(item):
 
 def test_every_object_and_its_pod_is_accepted(api):
     define_operator_kinds(api)
-    objects = render(*BACKUP, *TLS, *OPERATOR)
+    objects = render(*BACKUP, *TLS, *HUB, *OPERATOR)
     for item in objects.values():
         api.create(item)
     pods = {name: pod for (_, name), item in objects.items() if (pod := build_pod(item))}

@@ -11,6 +11,7 @@ TOOLS = REPOSITORY / ".tools/kubernetes"
 NAMESPACE = "nats"
 BACKUP = (f"--values={REPOSITORY}/deploy/helm/backup.yaml", "--set=natsfleet.backup.location=s3://backups/nats")
 TLS = (f"--values={REPOSITORY}/deploy/helm/tls.yaml",)
+HUB = (f"--values={REPOSITORY}/deploy/helm/hub.yaml", "--set=natsfleet.hub.host=hub.example.com")
 OPERATOR = (
     "--set=natsfleet.prometheusOperator.enabled=true",
     f"--set-file=natsfleet.prometheusOperator.alerts={REPOSITORY}/deploy/prometheus/alerts.yml",

@@ -1,5 +1,6 @@
-"""The rendered chart does what docs/howto/kubernetes.md says about TLS, backups, metrics and the console."""
+"""The rendered chart does what docs/howto/kubernetes.md says about TLS, edge sites, backups, metrics and the console."""
 
+import re
 from functools import partial
 from pathlib import Path
 
@@ -9,8 +10,9 @@ from tests.kit.eventually import eventually_blocking
 from tests.kit.s3_server import s3_server
 from tests.kit.servers import REPOSITORY
 from tests.operations.engine import _forward
-from tests.operations.host import message_count, nats, tcp_server
-from tests.operations.kubernetes.chart import BACKUP, OPERATOR, TLS
+from tests.operations.host import installed_build, message_count, nats, tcp_server
+from tests.operations.kubernetes.chart import BACKUP, HUB, OPERATOR, TLS
+from tests.operations.plain_cluster import background
 
 
 def expose(release, address):
@@ -51,3 +53,22 @@ def test_cluster_with_tls_is_scraped_backed_up_and_restored(release, tmp_path):
     assert "Console: to log in from this host, open http://localhost:8222/ui#link=" in release.pods["nats-0"].logs()
     alerts = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())
     assert release.objects["PrometheusRule", "nats"]["spec"] == alerts
+
+
+def test_cluster_enrols_an_edge_site(release, tmp_path):
+    lab = release.lab
+    pair = lab.authority.issue("hub", subject=[("CN", "hub")], ip=[lab.test_ip])
+    files = {"tls.crt": pair.cert_file, "tls.key": pair.key_file, "ca.crt": lab.authority.ca_file}
+    release.secrets["nats-hub-tls"] = {name: Path(path).read_text() for name, path in files.items()}
+    release.upgrade(3, *HUB, f"--set=natsfleet.hub.host={lab.test_ip}")
+    [port] = release.objects["Service", "nats-sites"]["spec"]["ports"]
+    # This stands in for the service's load balancer.
+    release.enter_context(tcp_server((lab.test_ip, port["port"]), partial(_forward, (lab.ip("nats-1"), port["port"]))))
+
+    [token] = re.findall(r"natsfleet edge join (\S+)", release.natsfleet("edge", "add", "store7"))
+    log = tmp_path / "site.log"
+    with background([installed_build() / "bin/natsfleet", "edge", "join", token], log):
+        eventually_blocking(lambda: "Server is ready" in log.read_text())
+        nats("publish", "--jetstream", "events.store7.door", "open")
+        hub = f"nats://{release.token}@{lab.test_ip}:{expose(release, (lab.ip('nats-0'), 4222))}"
+        eventually_blocking(lambda: message_count("EVENTS_store7", server=hub) == 1)

@@ -20,8 +20,8 @@ from tests.kit.servers import find_nats_server, server_environment
 ROOT = Path(__file__).resolve().parents[3]
 CONFIGS = sorted((ROOT / "deploy" / "configs").glob("*.conf"))
 CHECK_TIMEOUT_S = 30.0
-VARIABLES = dict.fromkeys(("NODE_NAME", "EDGE_NAME", "DATA_DIR", "NATS_TOKEN"), "x") | dict.fromkeys(
-    ("CLIENT_ADVERTISE", *(f"{name}_LISTEN" for name in ("CLIENT", "MONITOR", "CLUSTER", "LEAFNODE", "MQTT"))),
+VARIABLES = dict.fromkeys(("NODE_NAME", "DATA_DIR", "NATS_TOKEN"), "x") | dict.fromkeys(
+    ("CLIENT_ADVERTISE", *(f"{name}_LISTEN" for name in ("CLIENT", "MONITOR", "CLUSTER", "LEAFNODE"))),
     "127.0.0.1:1",
 )
 
@@ -64,16 +64,18 @@ def test_example_is_valid(config: Path, authority: CertificateAuthority) -> None
     assert len(result.stderr.splitlines()) == 1, "only the verdict is printed"
 
 
-def test_cluster_and_edge_files_replace_no_setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_and_site_files_replace_no_setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     init = ["init", str(tmp_path), "--routes", "n1:6222", "--leafnodes", "n1:7422", "--operator"]
     subprocess.run([sys.executable, "-m", "services.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
     plain = tmp_path / "plain"
     init = ["init", str(plain), *init[2:-1]]
     subprocess.run([sys.executable, "-m", "services.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
+    generated = [path.name for path in tmp_path.rglob("*")]
+    assert not [name for name in generated if re.search("edge|leafnode", name)], "no credential for sites"
     for source in [
         *ROOT.glob("deploy/cluster/node*.conf"),
         *ROOT.glob("deploy/*/operator.conf"),
-        *ROOT.glob("deploy/edge/*.conf"),
+        *ROOT.glob("deploy/site/*.conf"),
     ]:
         directory = tmp_path if source.stem == "operator" else plain
         shutil.copytree(source.parent, directory / source.parent.name, dirs_exist_ok=True)

@@ -94,7 +94,7 @@ class SiteLinks:
 
     def on_admitted(self, peer: LeafPeer, record: SiteRecord, connect: LeafConnect) -> None:
         report = ServerReport(
-            name=ServerName(record.name, make_printable(peer.name, SITE_NAME_CHARS_MAX)),
+            name=ServerName(record.name, make_printable(peer.member or peer.name, SITE_NAME_CHARS_MAX)),
             device=identify_device(record),
             group=record.group,
             node=self._leafnodes.server.server_name,
