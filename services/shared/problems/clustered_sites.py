@@ -30,6 +30,7 @@ def _combine(members: Sequence[EdgeSite]) -> EdgeSite:
         member="",
         status=_combine_statuses(statuses) if statuses else None,
         reported_s=reported_s,
+        settings="; ".join(sorted({each.settings for each in members})),
         status_error=max(each.status_error for each in members),
     )
 

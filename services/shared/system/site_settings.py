@@ -194,6 +194,14 @@ class SettingsResponse(Struct, frozen=True, kw_only=True, omit_defaults=True):
     layer: Layer | None = None
     logs: dict[str, list[str]] = {}
 
+    def list_log_lines(self) -> list[str]:
+        """If there are several servers, each line starts with the name of its own."""
+        lines = list[str]()
+        for server, log in self.logs.items():
+            prefix = f"{server}: " if len(self.logs) > 1 else ""
+            lines += [prefix + line for line in log]
+        return lines
+
 
 def format_standing(view: ServerView) -> str:
     """Return the revision and the standing in a few words, without the reason, which may quote a secret."""

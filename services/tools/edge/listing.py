@@ -154,8 +154,7 @@ def _list_status_facts(status: SiteStatus) -> Iterator[tuple[str, str]]:
 
 
 async def show_logs(client: Client, name: str, *, lines: int) -> Mapping[str, object]:
-    logs = (await ask_settings(client, ReadSiteLog(name, lines))).logs
-    for server, server_lines in logs.items():
-        for line in server_lines:
-            progress(f"{server}: {line}" if len(logs) > 1 else line)
-    return {"name": name, "logs": logs}
+    response = await ask_settings(client, ReadSiteLog(name, lines))
+    for line in response.list_log_lines():
+        progress(line)
+    return {"name": name, "logs": response.logs}

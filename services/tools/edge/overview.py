@@ -23,10 +23,18 @@ class Site(NamedTuple):
         return self.record.find_state(time.time()) in ("invited", "joined")
 
     @property
+    def has_all_reports(self) -> bool:
+        """Whether each of its servers has been connected."""
+        return len(self.servers) >= max(len(self.record.servers), 1)
+
+    @property
     def standing(self) -> Standing:
         """The worst of its servers."""
+        standings = [view.standing for view in self.servers]
+        if not self.has_all_reports:
+            standings.append("unknown")
         order: tuple[Standing, ...] = get_args(Standing)
-        return min((view.standing for view in self.servers), key=order.index, default="unknown")
+        return min(standings, key=order.index)
 
     @property
     def revision(self) -> int | None:
@@ -41,7 +49,7 @@ class Site(NamedTuple):
         """The messages that the hub's copies lack. It is unknown unless every server is connected and has reported."""
         counts = [view.report.unsent if view.report.node else None for view in self.servers]
         known = [count for count in counts if count is not None]
-        return sum(known) if counts and len(known) == len(counts) else None
+        return sum(known) if self.has_all_reports and len(known) == len(counts) else None
 
     @property
     def contact_s(self) -> float | None:

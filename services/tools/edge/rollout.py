@@ -193,7 +193,7 @@ async def show_rollout(client: Client) -> Mapping[str, object]:
 def _classify(rollout: Rollout, site: Site) -> str:
     """Return a key of `_MEANINGS`."""
     behind = [view for view in site.servers if not rollout.has_reached(view.report.state)]
-    if site.servers and not behind:
+    if site.has_all_reports and not behind:
         return "done"
     if site.standing in _MEANINGS:
         return site.standing

@@ -39,7 +39,7 @@ def assess_trust(ca_pem: str, sites: Iterable[Site]) -> list[Trust]:
         for ca in cas:
             if any(ca.fingerprint not in bundle for bundle in bundles):
                 ca.lacking.append(site.record.name)
-            elif not states or None in states:
+            elif not site.has_all_reports or None in states:
                 ca.unknown.append(site.record.name)
             elif bundles:
                 ca.trusting.append(site.record.name)

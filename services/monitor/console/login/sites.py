@@ -36,7 +36,7 @@ class ShowSiteLog(Change, frozen=True, tag="site_log"):
         response = api.decode(reply, SettingsResponse)
         if response.error:
             raise CommandError(response.error)
-        lines = [line for server_lines in response.logs.values() for line in server_lines]
+        lines = response.list_log_lines()
         text, now = "\n".join(lines), datetime.now(UTC).isoformat()
         log = Message(seq=0, time=now, subject=self.site, headers=[], size=len(text.encode()), payload=text)
         return Replied(f"The site has sent {counted(len(lines), 'line')}, with times in UTC.", reply=log)

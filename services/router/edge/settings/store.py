@@ -13,6 +13,7 @@ import msgspec
 
 from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError
 from services.router.jetstream.records import CONFLICTS, Record, RecordReader
+from services.shared.config.site_servers import SERVERS_MAX
 from services.shared.system.site_settings import Layer, Rollout, ServerReport
 from services.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -21,10 +22,6 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 STREAM: Final = "$EDGE_settings"
 PREFIX: Final = f"{RECORDS_PREFIX}settings."
 """No grant lets a site use a subject below that of the records of sites."""
-SERVERS_MAX: Final = 9
-"""How many servers of one site have a report. A site chooses their names."""
-RETIRED_AFTER_S: Final = 30 * 86_400
-"""A server that has been away for this long, while another of its site has connected, is forgotten."""
 _ROLLOUT: Final = "rollout"
 
 T = TypeVar("T")
@@ -39,8 +36,8 @@ def merge_reports(reports: Sequence[ServerReport]) -> list[ServerReport]:
     """Return the report of each server's latest connection, for one site. Among equals, the later one counts."""
     ordered = sorted(reports, key=lambda report: report.connected_s)
     latest = {report.name: report for report in ordered}
-    kept = sorted(latest.values(), key=lambda report: report.contact_s)[-SERVERS_MAX:]
-    return [report for report in kept if report.contact_s > kept[-1].contact_s - RETIRED_AFTER_S]
+    # The servers of replaced devices may have had other names.
+    return sorted(latest.values(), key=lambda report: report.connected_s)[-SERVERS_MAX:]
 
 
 class SettingsStore:
