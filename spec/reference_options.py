@@ -24,6 +24,7 @@ from services.shared.config.options.node import FleetOptions
 from services.shared.config.schema import edge, fleet
 from services.shared.wire.times import format_go_duration
 
+_GB = 1 << 30
 _TYPES = {
     r"bool": "boolean",
     r"str|LinkAddress": "text",
@@ -108,6 +109,8 @@ def _format_cells(option: Option) -> tuple[str, str, str]:
         kind, default = "duration", (default and format_go_duration(default)) or None
     elif "_bytes" in field:
         kind = "size"
+        if isinstance(default, int) and default > 0 and default % _GB == 0:
+            default = f"{default // _GB}GB"
     elif isinstance(default, str):
         kind = "text"
     if isinstance(default, int):

@@ -59,6 +59,8 @@ USED_DURING_LOAD = {
     "FleetOptions.buckets": "as above",
     "EdgeOptions.grant": "combined into a site's rights",
     "EdgeOptions.sites": "as above",
+    "SiteGrant.mirror": "as above",
+    "EdgeOptions.max_copy_bytes": "becomes metadata of the copies of a site",
     "EdgeOptions.streams": "become the declarations of a site and of its hub",
     "EdgeOptions.buckets": "as above",
     "SiteStream.site": "as above",

@@ -768,7 +768,7 @@ impl FromPy for operations::Storage {
     }) }
 }
 impl FromPy for operations::StreamSetup {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, account, group, process_id, domain, ack_account, system_account, dead_letter_prefix, seed, payload_bytes_max, in_memory })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, account, group, process_id, domain, ack_account, system_account, dead_letter_prefix, seed, payload_bytes_max, in_memory, hub_ack_account })) }
 }
 impl ToPy for operations::CatchUpPhase {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {

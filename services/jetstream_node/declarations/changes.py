@@ -16,6 +16,7 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.sources import build_key
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.validation import normalize_config, validate_update
+from services.shared.config.copy_rules import keep_earlier_subjects
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers
 from services.shared.wire.times import format_go_duration
@@ -43,7 +44,7 @@ def plan_update(declared: DeclaredStream, stream: Stream, account: Account, limi
     if is_staged(old) or stream.assignment.restorer:
         raise DeclarationError("A restore or a migration is filling the stream. Wait until it has ended")
     wanted = replace(old, **{name: getattr(declared.config, name) for name in declared.fields})
-    wanted = replace(wanted, metadata=old.metadata | wanted.metadata)
+    wanted = replace(wanted, metadata=old.metadata | keep_earlier_subjects(old.metadata, wanted.metadata))
     if wanted == old:
         return None
     if "duplicate_window" not in declared.fields and wanted.max_age > 0:

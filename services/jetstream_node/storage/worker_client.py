@@ -210,6 +210,7 @@ class WorkerClient:
             system_account=self._dead_letters.system,
             dead_letter_prefix=self._dead_letters.prefix(assignment.account),
             ack_account=short_hash(assignment.account) if self._qualified_acks else "",
+            hub_ack_account=short_hash(assignment.account),
             seed=random.getrandbits(63),
             payload_bytes_max=self._payload_bytes_max(),
         )

@@ -1,13 +1,15 @@
-"""Creates the consumers for a site's mirrors. The site has no right to the hub's API, and chooses only where to start."""
+"""Creates the consumers for a site's mirrors. The site has no right to the hub's API, and reads only what it may."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
 from services.router.jetstream.client import JetStreamClient, RejectedError
+from services.shared.config.copy_rules import EVERYTHING
+from services.shared.config.mirror_rules import MirrorRight
 from services.shared.config.units import SECOND
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.wire.base62 import short_hash
@@ -37,6 +39,8 @@ class _Choices(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Config(msgspec.Struct, frozen=True):
+    filter_subject: str = ""
+    filter_subjects: tuple[str, ...] = ()
     metadata: dict[str, str] = {}
 
 
@@ -56,9 +60,9 @@ class MirrorResponse(NamedTuple):
 
 
 async def open_mirror(
-    client: JetStreamClient, site: str, allowed: Mapping[str, Sequence[str]], body: bytes
+    client: JetStreamClient, site: str, allowed: Mapping[str, MirrorRight], body: bytes
 ) -> MirrorResponse | None:
-    """Replace the consumer of one of the site's mirrors. `allowed` has the names that those may have, by stream.
+    """Replace the consumer of one of the site's mirrors. `allowed` has the site's rights, by stream.
 
     Return None, or raise StoreError, if JetStream does not respond.
     """
@@ -71,7 +75,7 @@ async def open_mirror(
 
 
 async def _open(
-    client: JetStreamClient, site: str, allowed: Mapping[str, Sequence[str]], body: bytes
+    client: JetStreamClient, site: str, allowed: Mapping[str, MirrorRight], body: bytes
 ) -> MirrorResponse | None:
     try:
         request = decode_json(body, _Request, bytes_max=REQUEST_BYTES_MAX)
@@ -80,6 +84,9 @@ async def _open(
     stream, choices, prefix = request.stream_name, request.config, format_downward_prefix(site)
     if stream not in allowed:
         raise RejectedError("the hub's edge block does not let this site mirror the stream")
+    if not allowed[stream].allows(_list_filters(choices)):
+        filters = ", ".join(allowed[stream].filters)
+        raise RejectedError(f"the hub's edge block lets this site mirror only these subjects of the stream: {filters}")
     if not (choices.deliver_subject.startswith(f"{prefix}.") and is_valid_literal_subject(choices.deliver_subject)):
         raise RejectedError(f"the deliver prefix of this site's mirrors must be {prefix}")
     if (info := await client.find_stream(stream)) is None:
@@ -87,7 +94,7 @@ async def _open(
     if info.config.get("retention") != "limits":
         raise RejectedError("a site can mirror only a stream with limits retention, from which reading removes nothing")
     owner = _identify_mirror(choices)
-    name = await _free_consumer_name(client, stream, allowed[stream], owner)
+    name = await _free_consumer_name(client, stream, allowed[stream].consumers, owner)
     metadata = {"_nats.mirror.domain": site, OWNER_KEY: owner}
     config = msgspec.to_builtins(choices) | {
         "name": name,
@@ -102,6 +109,26 @@ async def _open(
     payload = msgspec.json.encode({"stream_name": stream, "config": config})
     found = await client.request(f"{client.prefix}CONSUMER.CREATE.{stream}.{name}", payload, timeout_s=TIMEOUT_S)
     return MirrorResponse(found[0].headers, found[0].payload) if found else None
+
+
+async def remove_forbidden_consumers(
+    client: JetStreamClient, stream: str, names: Iterable[str], right: MirrorRight
+) -> None:
+    """Delete those of a site's consumers that read more than `right` allows. Raise StoreError."""
+    try:
+        for name in names:
+            endpoint = f"CONSUMER.INFO.{stream}.{name}"
+            found = await client.find(_Consumer, endpoint, missing=ErrorCode.CONSUMER_NOT_FOUND)
+            if found is not None and not right.allows(_list_filters(found.config)):
+                await client.delete_consumer(stream, name)
+    except RejectedError as error:
+        if error.err_code != ErrorCode.STREAM_NOT_FOUND:
+            raise
+
+
+def _list_filters(config: _Choices | _Config) -> list[str]:
+    filters = [config.filter_subject] if config.filter_subject else []
+    return [*filters, *config.filter_subjects] or [EVERYTHING]
 
 
 def _identify_mirror(choices: _Choices) -> str:

@@ -13,9 +13,10 @@ import trio
 from services.router.auth.login_waits import AccountLookup
 from services.router.auth.result import Rejected
 from services.router.edge.admin import EnrolmentError, SiteAdmin
-from services.router.edge.mirrors import open_mirror
 from services.router.edge.outage import Outage
 from services.router.edge.records import SiteRecords
+from services.router.edge.site_connections import SiteConnections
+from services.router.edge.site_mirrors import SiteMirrors
 from services.router.edge.stream_provider import HubStreamProvider, SiteAccount
 from services.router.jetstream.client import JetStreamClient, StoreError
 from services.router.leafnodes.connect_handler import LeafConnectHandler
@@ -24,9 +25,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.router.system.peer_requests import PeerRequests
 from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.site_template import list_mirror_consumers
 from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
 from services.shared.engine.native import MqttEngine
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.ticks import find_next_tick
@@ -51,9 +50,8 @@ READ_PAUSE_FACTOR: Final = 4
 READ_PAUSE_MAX_S: Final = 2.0
 REVOKED_REPORT_S: Final = 2 * 86_400
 GATHER_S: Final = 0.5
-MIRROR_REQUESTS_MAX: Final = 16
-"""For each connection. A mirror repeats a request that is dropped."""
 _UNAVAILABLE: Final = "The record of edge sites is unavailable"
+_TOO_MANY_CONNECTIONS: Final = "The site has too many connections to this node"
 
 
 class _Store:
@@ -96,8 +94,8 @@ class EdgeService:
         self._port = port
         self._store: _Store | None = None
         self._changed = trio.Event()
-        self._mirror_requests: dict[int, int] = {}
-        self._mirror_locks: dict[str, trio.Lock] = {}
+        self._connections = SiteConnections(leafnodes.enrolled)
+        self._mirrors = SiteMirrors(core, leafnodes.enrolled, nursery, open_account=self._open_account)
         self._streams = HubStreamProvider(leafnodes, core.log, open_account=self._open_account)
         self._outage = Outage(
             core.log,
@@ -141,11 +139,8 @@ class EdgeService:
         """Return False if the message is for another component."""
         if message.tag == RESPONSE_TAG and self._store is not None:
             self._store.client.on_response(message)
-        elif message.tag == MIRROR_TAG and message.reply and message.sender in self._leafnodes.enrolled:
-            count = self._mirror_requests.get(message.sender, 0)
-            if count < MIRROR_REQUESTS_MAX:
-                self._mirror_requests[message.sender] = count + 1
-                self._nursery.start_soon(self._serve_mirror, message, name="site mirror")
+        elif message.tag == MIRROR_TAG:
+            self._mirrors.on_request(message)
         return message.tag in (RESPONSE_TAG, MIRROR_TAG)
 
     def _require_edge(self) -> EdgeOptions:
@@ -188,6 +183,9 @@ class EdgeService:
             self._leafnodes.finish_site_login(login, result)
             if isinstance(result, SiteRecord):
                 self._streams.on_login(cid)
+                self._mirrors.review(result.name)
+                for excess in self._connections.add(result, cid):
+                    engine.close(excess, CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION, _TOO_MANY_CONNECTIONS)
 
     async def _check_record(self, login: SiteLogin) -> SiteRecord | Rejected:
         """Every login reads the record anew, so a node that is cut off from the others admits no revoked site."""
@@ -204,19 +202,6 @@ class EdgeService:
                 self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {key}")
                 self._announce_change()
 
-    async def _serve_mirror(self, request: Delivery) -> None:
-        with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):
-            if (site := self._leafnodes.enrolled.get(request.sender)) is not None:
-                # The requests of one site replace each other's consumers, so the last one must finish last.
-                async with self._mirror_locks.setdefault(site.name, trio.Lock()):
-                    store = await self._open_store()
-                    allowed = list_mirror_consumers(self._require_edge(), site.name, site.group)
-                    if response := await open_mirror(store.client, site.name, allowed, request.payload):
-                        message = Message(request.account, request.reply, response.payload, b"", response.headers)
-                        self._core.engine.publish([message])
-        if count := self._mirror_requests.pop(request.sender) - 1:
-            self._mirror_requests[request.sender] = count
-
     # Changes of the records.
 
     def _announce_change(self) -> None:
@@ -227,6 +212,7 @@ class EdgeService:
         is_first = True
         while True:
             self._changed, started_s = trio.Event(), trio.current_time()
+            self._mirrors.follow(self._leafnodes.policy.edge)
             with Boundary(self._core.log, "the record of sites"), suppress(EnrolmentError), self._outage.watch():
                 await self._compare(await self._open_store(looks_up=is_first))
             is_first = False
@@ -254,6 +240,7 @@ class EdgeService:
                 self._core.engine.close(
                     cid, CloseReason.CREDENTIALS_REVOKED if text else CloseReason.CLIENT_CLOSED, text
                 )
+                self._mirrors.review(record.name)
                 self._changed.set()
         self._leafnodes.sites.forget_revoked(
             {name for name, each in store.known.items() if each.revoked_s}, store.account

@@ -6,7 +6,7 @@ See docs/design/identity.md#edge-sites.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from itertools import product
 from typing import Final
 
@@ -20,10 +20,12 @@ from services.router.leafnodes.policy import LeafPolicy
 from services.router.leafnodes.protocol import LeafConnect
 from services.router.leafnodes.registry import PendingLeaf
 from services.shared.config.declared_json import BUCKET_PREFIX
+from services.shared.config.mirror_rules import MirrorRight, list_mirror_rights
 from services.shared.config.options.declarations import EdgeOptions, SiteGrant
-from services.shared.config.site_template import combine_grants, list_mirror_consumers
+from services.shared.config.site_template import combine_grants
 from services.shared.identity.nkeys import KeyKind, decode_signature, is_public, verify
 from services.shared.identity.permissions import UNLIMITED, Permissions, ResponsePermission, SubjectPermission
+from services.shared.subjects.tokens import covers
 from services.shared.system.enrolment import SiteRecord, hash_secret
 from services.shared.wire import edge as subjects
 from services.shared.wire import errors
@@ -125,8 +127,8 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
     if policy.edge is None or (account := find_account(policy.edge, policy.directory)) is None:
         return None
     grant = combine_grants(policy.edge, record.name, record.group)
-    consumers = list_mirror_consumers(policy.edge, record.name, record.group)
-    permissions = _build_permissions(record.name, grant, consumers, f"{domain or '_'}.{short_hash(account.name)}")
+    mirrors = list_mirror_rights(policy.edge, record.name, record.group)
+    permissions = _build_permissions(record.name, grant, mirrors, f"{domain or '_'}.{short_hash(account.name)}")
     limits = effective_limits(account, policy.directory)
     return Authorized(
         account=account,
@@ -138,9 +140,7 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
     )
 
 
-def _build_permissions(
-    site: str, grant: SiteGrant, consumers: Mapping[str, Sequence[str]], hub_scope: str
-) -> Permissions:
+def _build_permissions(site: str, grant: SiteGrant, mirrors: Mapping[str, MirrorRight], hub_scope: str) -> Permissions:
     """`hub_scope` is the domain and the account's hash, with which the long forms of the hub's ack subjects start."""
     # The long forms of ack subjects have more tokens than any that a stream with the site's name has at the hub.
     ack = f"$JS.ACK.{site}.*.*.*"
@@ -152,13 +152,12 @@ def _build_permissions(
         f"{ack}.*.*.*.*.*.>",
         f"{ack}.HOLD",
         f"$JS.FC.{site}.*.*.*.*",
-        # No leafnode gets these live. An account that restricts reads needs them for the mirror.
-        *(f"$KV.{name.removeprefix(BUCKET_PREFIX)}.>" for name in grant.mirror if name.startswith(BUCKET_PREFIX)),
+        *_list_mirrored_keys(mirrors),
         *with_mqtt_copies(grant.subscribe),
     )
     publish = (
         f"{subjects.format_upward_prefix(site)}.>",
-        *_list_mirror_subjects(consumers, hub_scope),
+        *_list_mirror_subjects(mirrors, hub_scope),
         *with_mqtt_copies(grant.publish),
     )
     return Permissions(
@@ -168,11 +167,22 @@ def _build_permissions(
     )
 
 
-def _list_mirror_subjects(consumers: Mapping[str, Sequence[str]], hub_scope: str) -> Iterator[str]:
+def _list_mirrored_keys(mirrors: Mapping[str, MirrorRight]) -> Iterator[str]:
+    """An account that restricts reads needs these subjects for the mirror of a bucket."""
+    for stream, right in mirrors.items():
+        if stream.startswith(BUCKET_PREFIX):
+            all_keys = f"$KV.{stream.removeprefix(BUCKET_PREFIX)}.>"
+            if right.allows([all_keys]):
+                yield all_keys
+            else:
+                yield from (each for each in right.filters if covers(all_keys, each))
+
+
+def _list_mirror_subjects(mirrors: Mapping[str, MirrorRight], hub_scope: str) -> Iterator[str]:
     # The router refuses a stream that the site may not mirror, with an error that the mirror shows.
     yield f"{subjects.MIRROR_API}.CONSUMER.CREATE.>"
-    for stream, names in consumers.items():
-        for scope, consumer in product((stream, f"{hub_scope}.{stream}"), names):
+    for stream, right in mirrors.items():
+        for scope, consumer in product((stream, f"{hub_scope}.{stream}"), right.consumers):
             yield f"$JS.FC.{scope}.{consumer}.*"
             yield f"$JS.ACK.{scope}.{consumer}.HOLD"
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from services.shared.config.copy_rules import ANY_SITE, confine_copy
 from services.shared.config.declared_json import build_fleet_block
 from services.shared.config.options.declarations import (
     DeclaredField,
@@ -86,12 +87,14 @@ def _name_copy(stream: SiteStream, site: str) -> StreamDeclaration:
 def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
     """Return the hub's copies of the site's streams, and the origins of its mirrors."""
     external = {"api": f"$JS.{site}.API", "deliver": format_upward_prefix(site)}
-    streams = dict[str, StreamDeclaration]()
+    streams, site_streams = dict[str, StreamDeclaration](), list_site_streams(edge, ANY_SITE)
     for each in edge.template:
         if each.hub is not None:
             hub = replace(each.hub, name=each.origin or _format_copy_name(each, site))
             if not each.origin:
                 hub = _set_field(hub, "sources", [{"name": each.site.name, "external": external}])
+                origin = each.site.name.replace(SITE_PLACEHOLDER, ANY_SITE)
+                hub = confine_copy(hub, origin=origin, site_streams=site_streams, bytes_max=edge.max_copy_bytes)
             streams[hub.name] = _fill_in(hub, site)
     return list(streams.values())
 

@@ -128,6 +128,8 @@ class StreamSetup(Struct, frozen=True):
     """The server's `max_payload`, used as the burst size of rate-limited consumers."""
     in_memory: bool = False
     """Whether messages are kept only in memory and lost on exit. `storage: memory` alone does not imply this."""
+    hub_ack_account: str = ""
+    """Account hash for the deliveries from an enrolled site to its hub, which takes only ack subjects with a domain."""
 
 
 class PeerId(Struct, frozen=True):

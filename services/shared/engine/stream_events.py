@@ -163,7 +163,7 @@ NotificationKind: TypeAlias = Literal[
 - `batch_abandoned`: An atomic batch was discarded: `batch`, `reason`.
 - `gap`: A message of the `source` is missing, so the control plane must recreate its consumer.
 - `source_looped`: The `source` skips messages at the hop limit.
-- `source_skipped`: The `source` has not got the message `stream_seq`, which is too large for a link: `reason`.
+- `source_skipped`: The `source` skips the message `stream_seq`, for its size or its subject: `reason`.
 - `origin_lost_tail`: The origin of the `source` has lost its messages after `stream_seq`.
 - `origin_restored`: The origin of the `source` was restored from a backup that ends at `stream_seq`.
 """

@@ -72,7 +72,9 @@ RULES: Final[Mapping[Cause, Rule]] = {
         "MessagesDropped", "has missed messages of its origin", "Messages were removed there before they were copied"
     ),
     "not_copied": Rule(
-        "MessagesDropped", "has missed messages of its origin", "Messages were too large for a link on their way"
+        "MessagesDropped",
+        "has missed messages of its origin",
+        "Messages were too large for a link on their way, or had a subject that their site may not use",
     ),
     "batch_abandoned": Rule("MessagesDropped", _DROPS, "Atomic batches were abandoned before their commit", 5),
     "publish_denied": Rule("MessagesRejected", _REJECTS, "Publishes were denied by permissions", 5),

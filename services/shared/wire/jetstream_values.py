@@ -21,6 +21,9 @@ DELAY_KEY: Final = "natsfleet.max_delay"
 COPY_KEY: Final = "natsfleet-edge.copy"
 UNSENT_KEY: Final = "natsfleet-edge.unsent"
 """A hub's template has these two. Sites of release 1.2.0 would refuse it if they started like the other keys."""
+SITE_SUBJECTS_KEY: Final = "natsfleet-edge.subjects"
+SITE_BYTES_KEY: Final = "natsfleet-edge.max_copy_bytes"
+"""With these two, a stream of the hub limits what its sources take from enrolled sites."""
 
 CAUSES: Final = ("max_deliver", "terminated")
 """The values of `CAUSES_KEY`."""

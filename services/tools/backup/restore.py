@@ -17,9 +17,11 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream
 from services.shared.net.jetstream import StreamInfo
 from services.shared.process.command_line import ProgressBar
+from services.shared.wire.edge import RECORDS_STREAM
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.plurals import counted
+from services.tools.backup import site_records
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
 from services.tools.backup.planning import list_dead_letter_targets
@@ -59,7 +61,8 @@ class StreamName(TypedDict):
 class RestoreResult(TypedDict):
     """The output of `--json`. `kept` has the streams that `--skip-existing` has left as they were.
 
-    `skipped_runs` are the later runs that `--time` has passed over, because their manifest is damaged.
+    `skipped_runs` are the later runs that `--time` has passed over, because their manifest is damaged. `admitted_sites`
+    are the edge sites that the hub admits on the word of the backup.
     """
 
     run: int
@@ -68,6 +71,7 @@ class RestoreResult(TypedDict):
     streams: list[RestoredStream]
     kept: list[StreamName]
     failures: list[NotRestored]
+    admitted_sites: list[site_records.AdmittedSite]
 
 
 class Restore:
@@ -90,7 +94,7 @@ class Restore:
         self._planner = Planner(deployment, self._selection, settings)
         self._tasks = {task.key: task for task in self._planner.tasks}
         self._result = RestoreResult(
-            run=run.number, skipped_runs=skipped_runs, jwts=0, streams=[], kept=[], failures=[]
+            run=run.number, skipped_runs=skipped_runs, jwts=0, streams=[], kept=[], failures=[], admitted_sites=[]
         )
         self._staged: dict[StreamKey, StreamInfo] = {}
         self._digests: dict[StreamKey, str] = {}
@@ -111,6 +115,9 @@ class Restore:
         self._announce()
         if not is_dry_run:
             await self._carry_out()
+        for task in self._tasks.values():
+            if task.key.stream == RECORDS_STREAM:
+                await self._admit_sites(task, is_dry_run=is_dry_run)
         return self._report(is_dry_run=is_dry_run)
 
     async def _carry_out(self) -> None:
@@ -188,6 +195,8 @@ class Restore:
             yield f"{task.key} cannot be restored: {printable(task.failure)}"
         elif task.was_activated:
             yield f"{task.key} was activated by an earlier attempt"
+        elif task.gains_sites:
+            yield f"{task.key} is kept, so that revoked sites stay locked out, and gains only the sites that it lacks"
         elif (live := task.existing.live) is not None:
             state = f"with {counted(live.info.state.messages, 'message')}" if live.info else "but does not answer"
             timing = "deleted first" if self._settings.deletes_first else "replaced once its copy is verified"
@@ -290,6 +299,28 @@ class Restore:
         self._result["streams"].append(restored)
         removed = f"; its limits have removed {counted(restored['expired'], 'message')}" if restored["expired"] else ""
         progress(f"  {task.key} is active{removed}")
+
+    async def _admit_sites(self, task: Task, *, is_dry_run: bool) -> None:
+        """Add to a live record the sites that it lacks, and name every site that the backup lets in."""
+        is_restored = task.key in self._activated or task.was_activated or (is_dry_run and task.is_due)
+        if not (is_restored or task.gains_sites):
+            return
+        try:
+            records = await site_records.read_saved_records(self._repository, task.wanted.saved)
+            if task.gains_sites:
+                known = await site_records.list_live_sites(self._api(task))
+                records = {name: record for name, record in records.items() if name not in known}
+                site_records.check_can_add(records, is_system=self._deployment.is_system)
+                if not is_dry_run:
+                    await site_records.add_records(self._api(task), records)
+        except (CommandError, OSError) as error:
+            task.is_kept, task.failure = False, str(error)
+            return
+        if names := site_records.list_admitted(records):
+            account, verb = task.key.account, "would admit" if is_dry_run else "admits"
+            self._result["admitted_sites"] += [site_records.AdmittedSite(account=account, site=name) for name in names]
+            progress(f"  {task.key} {verb} {counted(len(names), 'edge site')} of the backup: {', '.join(names)}")
+            progress("  If you have revoked or replaced any of them since the backup, do that again.")
 
     async def _verify_earlier(self, task: Task, live: StreamInfo) -> RestoredStream:
         """An earlier attempt has compared this stream with the backup, and clients have had time to change it since."""

@@ -17,6 +17,7 @@ from services.shared.client.jetstream import ApiError
 from services.shared.config.jwt.account_claims import build_account_options
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import verify_jwt
+from services.shared.wire.edge import RECORDS_STREAM
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo
 from services.tools.backup.deployment import Deployment
@@ -26,6 +27,7 @@ from services.tools.backup.selection import RestoreSettings, Selection, WantedSt
 from services.tools.backup.survey import (
     REQUESTS_AT_ONCE,
     Existing,
+    Found,
     find_forbidden,
     find_forbidden_setting,
     may_have_permissions,
@@ -54,7 +56,9 @@ class Task:
         self.plan = StreamPlan()
         self.failure = ""
         self.is_kept = False
-        """The stream that exists stays, because of `--skip-existing`."""
+        """The stream that exists stays, because of `--skip-existing` or because it `gains_sites`."""
+        self.gains_sites = False
+        """It is a hub's live record of sites, which is never replaced, and gains the sites that only the backup has."""
         self.was_activated = False
         """An earlier attempt has activated it, and was stopped before it had activated the others."""
 
@@ -153,7 +157,11 @@ class Planner:
                 continue
             if self.begun and live.info and live.marker is None and not task.existing.unfinished:
                 task.was_activated = datetime.fromisoformat(live.info.created) >= datetime.fromisoformat(self.begun)
-            if task.was_activated or self._settings.existing == "replace":
+            if task.was_activated:
+                continue
+            if self._settings.existing == "replace":
+                if task.key.stream == RECORDS_STREAM:
+                    _keep_site_records(task, live)
                 continue
             if self._settings.existing == "refuse":
                 undecided.append(task.key)
@@ -269,6 +277,16 @@ class Planner:
         if error.err_code in _ACCOUNT_ERRORS or "the account has" in error.description:
             return f"{error.description}; change the account's limits, or restore as a user of the system account"
         return error.description
+
+
+def _keep_site_records(task: Task, live: Found) -> None:
+    if live.problem:
+        task.failure = (
+            f"it may know of revoked sites, but does not answer: {live.problem}. "
+            "To admit the sites of the backup instead, delete it"
+        )
+    elif live.marker is None and live.info is not None and live.info.state.messages:
+        task.is_kept = task.gains_sites = True
 
 
 def _fail(tasks: Sequence[Task], cause: str) -> None:

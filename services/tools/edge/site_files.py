@@ -58,8 +58,6 @@ def _format_identity(
     return format_config(
         **server,
         jetstream={"store_dir": str(directory), "domain": name},
-        # The hub accepts only ack subjects that have the site's name in them.
-        feature_flags={"js_ack_fc_v2": True},
         leafnodes={"remotes": [remote]},
     )
 
@@ -102,7 +100,9 @@ def write_plain_site(
     if hub.ca_pem:
         files.write(CA_FILE, hub.ca_pem)
     identity = _format_identity(name, hub, secret="", seed=seed, directory=Path())
-    files.write(PLAIN_FILE, f"# This file has the site's private key.\n{identity}\n\n{_OWN_SETTINGS}")
+    # The hub accepts only ack subjects that have the site's name in them. natsfleet uses those for the hub alone.
+    flags = format_config(feature_flags={"js_ack_fc_v2": True})
+    files.write(PLAIN_FILE, f"# This file has the site's private key.\n{identity}\n{flags}\n\n{_OWN_SETTINGS}")
     by_file = {f"{each['name']}.json": json.dumps({"num_replicas": 1} | each, indent=2) for each in streams}
     for file, text in by_file.items():
         files.write(file, text)

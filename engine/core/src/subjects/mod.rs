@@ -3,7 +3,7 @@
 pub mod mapping;
 pub mod permissions;
 pub mod reserved;
-pub(crate) mod site;
+pub mod site;
 pub mod subject;
 pub mod sublist;
 pub(crate) mod table;

@@ -41,6 +41,17 @@ impl SiteName<'_> {
     }
 }
 
+/// Returns the site whose messages reach the hub's sources under this deliver prefix.
+pub fn parse_upward_prefix(prefix: &str) -> Option<&str> {
+    prefix.strip_prefix("$EDGE.")?.strip_suffix(".up")
+}
+
+/// Whether a message on `subject` leads from the site `name` to a source or a client of its hub.
+#[inline]
+pub fn leads_to_hub(name: &[u8], subject: &[u8]) -> bool {
+    [SiteSpace::Up, SiteSpace::Hub].into_iter().any(|space| SiteName(name).strip_prefix(space, subject).is_some())
+}
+
 /// Whether servers use the subject to route replies or to detect loops. No such interest is exchanged with a site.
 pub(crate) fn is_server_subject(subject: &[u8]) -> bool {
     [GATEWAY_REPLY_PREFIX, b"$GR.", b"_R_.", b"$LDS."].iter().any(|prefix| subject.starts_with(prefix))

@@ -57,16 +57,19 @@ impl StreamWorker {
         }
     }
 
-    /// Rejects publishes, except for the markers with which clients delete keys and objects in a full account.
+    /// Rejects publishes, except for the markers with which clients delete keys and objects in a full account, and
+    /// for the changes of a site's record.
     #[cold]
     fn reject_unless_freeing(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
-        let Some(replica) = self.replicas.get(group).filter(|_| rejection.is(ErrorCode::AccountLimitsExceeded)) else {
+        let Some(stream) = self.replicas.get(group).map(|replica| replica.stream()) else {
             return self.replicas.reject_publishes(group, batch, rejection);
         };
+        let is_account_full = rejection.is(ErrorCode::AccountLimitsExceeded);
         let (mut markers, mut others) = (Vec::new(), Vec::new());
         for record @ Record { subject, headers, payload, .. } in records(batch) {
             let message = InboundMessage { subject, headers, payload, ..InboundMessage::default() };
-            record.push(if replica.stream().frees_space(&message) { &mut markers } else { &mut others });
+            let is_exempt = (is_account_full && stream.frees_space(&message)) || stream.replaces_site_record(&message);
+            record.push(if is_exempt { &mut markers } else { &mut others });
         }
         self.replicas.reject_publishes(group, &others, rejection);
         if !markers.is_empty() {

@@ -190,6 +190,8 @@ pub struct StreamSetup {
     // The remaining fields are optional in Python.
     /// Whether messages are kept only in memory and lost on exit. `storage: memory` alone does not imply this.
     pub in_memory: bool,
+    /// Account hash for the deliveries from an enrolled site to its hub, which takes only ack subjects with a domain.
+    pub hub_ack_account: String,
 }
 
 /// Compiles a transform. An empty source matches all subjects; an empty destination means no transform.

@@ -58,6 +58,10 @@ pub struct StreamMetadata {
     pub(crate) copy: Option<Box<str>>,
     /// The limits also remove what that copy has not stored.
     pub(crate) drops_unsent: bool,
+    /// The subjects that a source takes from an enrolled site, separated by spaces.
+    pub(crate) site_subjects: Option<Box<str>>,
+    /// The size at which the copy of an enrolled site takes no more.
+    pub(crate) site_bytes_max: Option<u64>,
 }
 
 impl From<Value> for StreamMetadata {
@@ -69,6 +73,11 @@ impl From<Value> for StreamMetadata {
             sync_interval_ns: value["natsfleet.sync_interval"].as_str().and_then(parse_duration),
             copy: value["natsfleet-edge.copy"].as_str().filter(|name| !name.is_empty()).map(Box::from),
             drops_unsent: value["natsfleet-edge.unsent"] == "drop",
+            site_subjects: value["natsfleet-edge.subjects"].as_str().map(Box::from),
+            site_bytes_max: value["natsfleet-edge.max_copy_bytes"]
+                .as_str()
+                .and_then(|text| text.parse().ok())
+                .filter(|&bytes| bytes > 0),
             text: value.into(),
         }
     }

@@ -40,7 +40,7 @@ pub enum NotificationKind {
     Gap,
     /// The `source` skips messages at the hop limit.
     SourceLooped,
-    /// The `source` has not got the message `stream_seq`, which is too large for a link: `reason`.
+    /// The `source` skips the message `stream_seq`, for its size or its subject: `reason`.
     SourceSkipped,
     /// The origin of the `source` has lost its messages after `stream_seq`.
     OriginLostTail,

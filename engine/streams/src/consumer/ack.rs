@@ -4,7 +4,9 @@ use std::io::Write;
 
 use natsfleet_core::protocol::hold::held_consumer;
 use natsfleet_core::subjects::reserved::REQUEUE;
+use natsfleet_core::subjects::site::leads_to_hub;
 
+use crate::api::StreamSetup;
 use crate::encoding::times::parse_duration;
 
 /// Smaller timestamps, which are before 2001, are placeholders in an ack subject that a client has built itself.
@@ -138,8 +140,33 @@ pub(super) fn push_subject(out: &mut Vec<u8>, prefix: &[u8], delivery: &Delivery
     out.extend_from_slice(delivery.subject);
 }
 
+/// The prefixes of a consumer's ack subjects.
+#[derive(Debug)]
+pub(super) struct Prefixes {
+    usual: Vec<u8>,
+    /// A hub tells the acks of its enrolled sites apart by their domains, so it gets the long form.
+    for_hub: Option<Box<[u8]>>,
+}
+
+impl Prefixes {
+    pub(super) fn new(setup: &StreamSetup, consumer: &str) -> Self {
+        let build = |account: &str| subject_prefix(&setup.name, consumer, &setup.domain, account);
+        let may_have_hub = !setup.domain.is_empty() && !setup.hub_ack_account.is_empty();
+        Self { usual: build(&setup.ack_account), for_hub: may_have_hub.then(|| build(&setup.hub_ack_account).into()) }
+    }
+
+    /// Returns the prefix for a delivery to the subject `to`.
+    #[inline]
+    pub(super) fn select(&self, to: &[u8], setup: &StreamSetup) -> &[u8] {
+        match &self.for_hub {
+            Some(prefix) if leads_to_hub(setup.domain.as_bytes(), to) => prefix,
+            _ => &self.usual,
+        }
+    }
+}
+
 /// Returns the prefix shared by all ack subjects of a consumer.
-pub(super) fn subject_prefix(stream: &str, consumer: &str, domain: &str, account: &str) -> Vec<u8> {
+fn subject_prefix(stream: &str, consumer: &str, domain: &str, account: &str) -> Vec<u8> {
     let mut prefix = b"$JS.ACK.".to_vec();
     if !account.is_empty() {
         let domain = if domain.is_empty() { "_" } else { domain };

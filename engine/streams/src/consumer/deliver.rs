@@ -274,7 +274,8 @@ impl Consumer {
         let uses_pin = self.config.priority_policy == PriorityPolicy::PinnedClient;
         let is_new_pin = uses_pin && self.pin(&mut request, seq, ctx);
         let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);
-        let size = if has_max_bytes { self.delivery_size(seq, is_redelivery, ctx.store) } else { Ok(0) };
+        let prefix_bytes = self.ack_prefixes.select(&request.inbox, ctx.setup).len();
+        let size = if has_max_bytes { self.delivery_size(seq, is_redelivery, prefix_bytes, ctx.store) } else { Ok(0) };
         let Ok(size) = size.map(|size| size as i64) else {
             self.leader.waiting.list.insert(at, request);
             self.await_repair(ctx.now_ns);
@@ -337,7 +338,8 @@ impl Consumer {
             return;
         }
         let (mark, id) = (self.begin_confirmation(ctx), random_id(ctx.rng, 4));
-        let prefix = self.ack_prefix.strip_prefix(b"$JS.ACK.").unwrap_or(&[]);
+        let ack_prefix = self.ack_prefixes.select(self.config.deliver_subject.as_bytes(), ctx.setup);
+        let prefix = ack_prefix.strip_prefix(b"$JS.ACK.").unwrap_or(&[]);
         let reply = [b"$JS.FC.", prefix, mark.as_bytes(), id.as_bytes()].concat();
         status::send_flow_control(ctx.out, ctx.setup.account, self.config.deliver_subject.as_bytes(), &reply);
         self.leader.push.record_request(&reply);
@@ -371,6 +373,7 @@ impl Consumer {
         &mut self,
         seq: u64,
         is_redelivery: bool,
+        ack_prefix_bytes: usize,
         store: &mut Store<B>,
     ) -> Result<usize, Unreadable> {
         let deliveries = self.position.pending.get(seq).map_or(1, |entry| u64::from(entry.deliveries()) + 1);
@@ -378,7 +381,7 @@ impl Consumer {
         let numbers = [deliveries, seq, self.position.delivered.consumer + 1, num_pending];
         let Some(message) = store.message(seq)? else { return Ok(0) };
         let digits = |number: u64| number.checked_ilog10().map_or(1, |digits| digits as usize + 1);
-        let reply = self.ack_prefix.len() + 4 + numbers.into_iter().map(digits).sum::<usize>();
+        let reply = ack_prefix_bytes + 4 + numbers.into_iter().map(digits).sum::<usize>();
         let content = match self.config.headers_only {
             true => {
                 message.headers.len().max("NATS/1.0\r\n\r\n".len())
@@ -439,9 +442,10 @@ impl Consumer {
             pending: num_pending,
             subject: message.subject,
         };
+        let ack_prefix = self.ack_prefixes.select(to, ctx.setup);
         let mut builder = ctx.out.begin_message(address);
         builder.subject(|out| out.extend_from_slice(to));
-        builder.reply(|out| push_subject(out, &self.ack_prefix, &delivery));
+        builder.reply(|out| push_subject(out, ack_prefix, &delivery));
         if config.headers_only || pin.is_some() {
             builder.headers(|out| {
                 push_with(out, message.headers, |out| {

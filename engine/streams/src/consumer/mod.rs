@@ -196,7 +196,7 @@ pub(crate) struct Consumer {
     paused_until_ns: i64,
     /// The stream's last sequence at creation. Only messages up to it are replayed at their original rate.
     replay_to: u64,
-    ack_prefix: Vec<u8>,
+    ack_prefixes: ack::Prefixes,
     pub(crate) dead_letter_gate: DeadLetterGate,
     leader: LeaderState,
     /// The registry's last subject lookup that matched this consumer.
@@ -243,7 +243,7 @@ impl Consumer {
         setup: &StreamSetup,
     ) -> Self {
         let paused_until_ns = crate::encoding::times::parse_time(&config.pause_until).unwrap_or(i64::MIN);
-        let ack_prefix = ack::subject_prefix(&setup.name, &name, &setup.domain, &setup.ack_account);
+        let ack_prefixes = ack::Prefixes::new(setup, &name);
         let leader = LeaderState::default();
         Self {
             number,
@@ -256,7 +256,7 @@ impl Consumer {
             position,
             paused_until_ns,
             replay_to,
-            ack_prefix,
+            ack_prefixes,
             dead_letter_gate: DeadLetterGate::Off,
             leader,
             last_lookup: 0,

@@ -16,6 +16,7 @@ mod origin;
 mod oversized;
 mod progress;
 mod record;
+mod sites;
 mod subscription;
 mod table;
 mod unchecked;
@@ -93,6 +94,13 @@ impl Sourcing {
 
     pub(crate) fn detach_all(&mut self) {
         self.sources.detach_all();
+    }
+
+    /// Returns an error if a message comes from an enrolled site that has reached its storage limit.
+    #[inline]
+    pub(crate) fn check_site_limit(&mut self, message: &InboundMessage<'_>, stored_bytes: u64) -> Option<ApiError> {
+        let (origin, subscription) = self.sources.find_subscriber(message.subject)?;
+        origin.site.as_ref()?.check_size(stored_bytes + subscription.unstored_bytes)
     }
 
     /// Handles a message, heartbeat or flow control request from a source's consumer.

@@ -7,6 +7,7 @@ use natsfleet_core::subjects::mapping::Transform;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::sites::SiteRules;
 use crate::api::{compile_transform, StreamConfig, TransformConfig};
 
 /// The fields of a source configuration that the engine uses.
@@ -55,6 +56,8 @@ pub(super) struct Origin {
     /// Filters and destinations, formatted for `Nats-Stream-Source`.
     filters: String,
     destinations: String,
+    /// Set if the origin is at an enrolled site.
+    pub(super) site: Option<SiteRules>,
     pub(super) fingerprint: u64,
     pub(super) config: Value,
 }
@@ -88,11 +91,20 @@ impl Origin {
 pub(super) fn parse_origins(config: &StreamConfig) -> Vec<Origin> {
     let (mirror, sources) = (config.mirror.parse(), config.sources.parse());
     let mirror = mirror.is_object().then_some((true, &mirror));
+    let is_shared = sources.as_array().is_some_and(|all| all.len() > 1);
     let sources = sources.as_array().into_iter().flatten().map(|source| (false, source));
-    mirror.into_iter().chain(sources).map(|(is_mirror, value)| build_origin(is_mirror, value, config)).collect()
+    let build = |(is_mirror, value)| build_origin(is_mirror, value, config, is_shared);
+    mirror.into_iter().chain(sources).map(build).collect()
 }
 
-fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig) -> Origin {
+fn build_site_rules(source: &SourceConfig, config: &StreamConfig, is_shared: bool) -> Option<SiteRules> {
+    let deliver = source.external.get("deliver")?.as_str()?;
+    let mut filters: Vec<&str> = source.subject_transforms.iter().map(|transform| transform.src.as_str()).collect();
+    filters.push(&source.filter_subject);
+    SiteRules::new(deliver, &filters, config, is_shared)
+}
+
+fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig, is_shared: bool) -> Origin {
     let source = SourceConfig::deserialize(value).unwrap_or_default();
     let or_all = |text: &str| if text.is_empty() { ">".to_string() } else { text.to_string() };
     let transforms = &source.subject_transforms;
@@ -118,6 +130,7 @@ fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig) -> Origin
         filters,
         destinations,
         stream_transform: config.subject_transform.as_ref().and_then(|own| compile_transform(&own.src, &own.dest)),
+        site: build_site_rules(&source, config, is_shared),
         fingerprint: source.fingerprint(),
         config: value.clone(),
     }

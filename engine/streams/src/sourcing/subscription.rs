@@ -9,7 +9,7 @@ use super::delivery::{copy_headers, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
 use super::untrusted::{check_delivery, is_flow_control_subject};
-use super::{oversized, Outcome, SourcedMessage};
+use super::{oversized, sites, Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::api::{AttachSource, Notification, NotificationKind};
 use crate::consumer::asks_for_confirmation;
@@ -33,6 +33,10 @@ pub(super) struct SourceSubscription {
     has_gap: bool,
     /// A message at the hop limit was reported.
     has_looped: bool,
+    /// How many messages had a subject that their site may not use.
+    refused: u64,
+    /// The size of the messages that were received and are not stored yet.
+    pub(super) unstored_bytes: u64,
     received: Position,
     /// Origin sequence of the last message that was stored or skipped as a duplicate.
     stored_seq: u64,
@@ -115,6 +119,15 @@ impl SourceSubscription {
                 return self.report_history(NotificationKind::OriginRestored, last_seq, ctx.out)
             }
         }
+        if origin.site.as_ref().is_some_and(|rules| !rules.allows(subject)) {
+            self.refused += 1;
+            // A site could otherwise fill the log.
+            if self.refused.is_power_of_two() {
+                ctx.out.events.push(sites::describe_refusal(&metadata, &self.consumer, self.refused));
+            }
+            self.received.seq = previous; // the next record must name one that is stored
+            return;
+        }
         let substitute = notice.and_then(|notice| oversized::build_substitute(&notice, ctx.config));
         if let Some(notice) = notice {
             ctx.out.events.push(oversized::describe(&notice, &metadata, &self.consumer));
@@ -137,6 +150,7 @@ impl SourceSubscription {
         let message =
             InboundMessage { tag: 0, subject: &subject, reply: b"", headers: &self.headers, payload: message.payload };
         let sourced = SourcedMessage { key: *key, seq, time_ns, identity: identity.as_bytes(), message, previous };
+        self.unstored_bytes += sites::estimate_size(&message);
         match ctx.config.discard == Discard::New || !self.backlog.is_empty() {
             true => self.backlog.push(&sourced, ctx.out),
             false => sourced.propose(ctx.out),
@@ -211,6 +225,7 @@ impl SourceSubscription {
         match outcome {
             Outcome::Stored | Outcome::Looped => {
                 self.stored_seq = self.stored_seq.max(sourced.seq);
+                self.unstored_bytes = self.unstored_bytes.saturating_sub(sites::estimate_size(&sourced.message));
                 if !self.has_gap {
                     self.error = None;
                 }

@@ -152,6 +152,11 @@ impl<B: BlockStorage> Stream<B> {
     /// Handles a message on a stream or consumer subscription. Followers handle only direct gets, interest and pauses.
     pub fn handle_inbound(&mut self, kind: InboundKind, message: InboundMessage<'_>, now_ns: i64, out: &mut Effects) {
         let is_leader = self.env.is_leader();
+        if kind == InboundKind::Sourced && self.env.config().metadata.site_bytes_max.is_some() {
+            if let Some(error) = self.sourcing.check_site_limit(&message, self.contents.store().totals().bytes) {
+                return self.reject_sourced(&message, &error, now_ns, out);
+            }
+        }
         let ctx = &mut self.env.context(out);
         let (consumers, mut consumer_ctx) = self.contents.consumer_context(now_ns, ctx);
         match kind {

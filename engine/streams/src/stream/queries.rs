@@ -141,6 +141,21 @@ impl<B: BlockStorage> Stream<B> {
             .is_some_and(|bytes| bytes >= size)
     }
 
+    /// Returns whether a message replaces the record of an enrolled site. A hub must be able to revoke a site while its
+    /// storage is full. Any account can have a stream of this name, so that holds only up to a size.
+    pub fn replaces_site_record(&self, message: &crate::entry::InboundMessage<'_>) -> bool {
+        const STREAM: &str = "$EDGE_sites";
+        const RECORD_BYTES_MAX: usize = 16 << 10;
+        const STREAM_BYTES_MAX: u64 = 32 << 20;
+        let is_record_stream = self.config().name == STREAM && self.config().max_msgs_per_subject == 1;
+        let is_small = message.headers.len() + message.payload.len() <= RECORD_BYTES_MAX
+            && self.store().totals().bytes <= STREAM_BYTES_MAX;
+        is_record_stream
+            && is_small
+            && self.stall().is_none()
+            && self.store().subject_by_name(message.subject).is_some()
+    }
+
     /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
     /// an error, `out` holds the messages before the unreadable one.
     pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {

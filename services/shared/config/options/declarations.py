@@ -60,6 +60,9 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     ca_file: Annotated[str, Option("ca_file", "string")] = ""
     """The CA of the leafnode port's certificate, which a token carries to the site. With none or `""`, the site uses
     its system's roots."""
+    max_copy_bytes: Annotated[int, Option("max_copy_bytes", "edge.parse_copy_size")] = 10 << 30
+    """How much a site may store in each of its copies at the hub, or -1 for no limit. It reserves no storage. A copy
+    that has a `max_bytes` follows that instead."""
     grant: Annotated[SiteGrant, Group()] = SiteGrant()
     groups: Annotated[Mapping[str, SiteGrant], Option("groups", "edge.parse_groups")] = {}
     """Further `publish`, `subscribe` and `mirror` for the sites of a group, as in `groups { NAME { ... } }`."""

@@ -9,6 +9,7 @@ from typing import Final
 
 from services.shared.config.options.declarations import EdgeOptions, SiteGrant, SiteStream, StreamDeclaration
 from services.shared.config.schema.declarations import list_declared, parse_declaration
+from services.shared.config.schema.jetstream import parse_size
 from services.shared.config.schema.rules import Entry, derive_table, expect_map, read_record
 from services.shared.config.site_template import SITE_PLACEHOLDER, TEMPLATE_BYTES_MAX, build_site_template
 from services.shared.config.syntax.values import Value
@@ -55,6 +56,13 @@ def _check_stream_name(entry: Entry, name: str) -> str:
 
 def parse_stream_names(entry: Entry) -> tuple[str, ...]:
     return tuple(_check_stream_name(entry, name) for name in _texts(entry))
+
+
+def parse_copy_size(entry: Entry) -> int:
+    size = parse_size(entry, entry.key)
+    if size <= 0 and size != -1:
+        raise entry.error(f"{entry.key} must be a size such as 10GB, or -1 for no limit, got {size}")
+    return size
 
 
 def parse_groups(entry: Entry) -> Mapping[str, SiteGrant]:

@@ -1,0 +1,128 @@
+"""Runs the work for the mirrors of each site in order, within limits that count for the site and not for a connection."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import trio
+
+from services.router.edge.admin import EnrolmentError
+from services.router.edge.mirrors import REQUEST_BYTES_MAX, open_mirror, remove_forbidden_consumers
+from services.router.edge.records import SiteRecords
+from services.router.edge.stream_provider import SiteAccount
+from services.router.jetstream.client import StoreError
+from services.router.lifecycle.core import RouterCore
+from services.shared.config.mirror_rules import MirrorRight, list_mirror_rights
+from services.shared.config.options.declarations import EdgeOptions
+from services.shared.engine.events import Delivery
+from services.shared.engine.messages import Message
+from services.shared.system.enrolment import SiteRecord
+from services.shared.telemetry.boundary import Boundary
+
+REQUESTS_MAX: Final = 16
+"""For each site. A mirror repeats a request that is dropped."""
+REVIEWS_AT_ONCE: Final = 8
+"""Logins share the router's requests to JetStream, so reviews must leave most of them free."""
+REVIEW_RETRY_S: Final = 5.0
+
+
+class _Request(NamedTuple):
+    cid: int
+    account: int
+    reply: bytes
+    body: bytes
+
+
+class _Site:
+    def __init__(self) -> None:
+        self.lock = trio.StrictFIFOLock()
+        """The requests of one site replace each other's consumers, so the last one must finish last."""
+        self.requests = 0
+        self.rights: dict[str, MirrorRight] = {}
+        """The rights under which the site may still have consumers."""
+        self.is_review_due = False
+        self.is_reviewing = False
+
+
+class SiteMirrors:
+    """`enrolled` has the record of each connection. `open_account` raises EnrolmentError if the sites have no account."""
+
+    def __init__(
+        self,
+        core: RouterCore,
+        enrolled: Mapping[int, SiteRecord],
+        nursery: trio.Nursery,
+        *,
+        open_account: Callable[[], Awaitable[SiteAccount]],
+    ) -> None:
+        self._core = core
+        self._enrolled = enrolled
+        self._nursery = nursery
+        self._open_account = open_account
+        self._sites: dict[str, _Site] = {}
+        self._edge: EdgeOptions | None = None
+        self._reviews = trio.Semaphore(REVIEWS_AT_ONCE)
+
+    def on_request(self, message: Delivery) -> None:
+        if not message.reply or (record := self._enrolled.get(message.sender)) is None:
+            return
+        site = self._sites.setdefault(record.name, _Site())
+        if site.requests < REQUESTS_MAX:
+            site.requests += 1
+            # One byte more than the limit is enough to have the request refused.
+            request = _Request(message.sender, message.account, message.reply, message.payload[: REQUEST_BYTES_MAX + 1])
+            self._nursery.start_soon(self._serve, site, request, name="site mirror")
+
+    def review(self, name: str) -> None:
+        """Delete the site's consumers that exceed its present rights. They outlast its connection by a few seconds."""
+        site = self._sites.setdefault(name, _Site())
+        site.is_review_due = True
+        if not site.is_reviewing:
+            site.is_reviewing = True
+            self._nursery.start_soon(self._run_reviews, name, site, name="site mirror review")
+
+    def follow(self, edge: EdgeOptions | None) -> None:
+        """Review all sites if the options have changed since the last call."""
+        if edge is not self._edge and edge != self._edge:
+            for name in self._sites:
+                self.review(name)
+        self._edge = edge
+
+    async def _serve(self, site: _Site, request: _Request) -> None:
+        with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):
+            async with site.lock:
+                account = await self._open_account()
+                if (record := self._enrolled.get(request.cid)) is not None:
+                    rights = list_mirror_rights(account.edge, record.name, record.group)
+                    site.rights |= rights
+                    if response := await open_mirror(account.client, record.name, rights, request.body):
+                        message = Message(request.account, request.reply, response.payload, b"", response.headers)
+                        self._core.engine.publish([message])
+        site.requests -= 1
+
+    async def _run_reviews(self, name: str, site: _Site) -> None:
+        with Boundary(self._core.log, "the consumers of a site"), suppress(EnrolmentError):
+            while site.is_review_due:
+                try:
+                    async with self._reviews, site.lock:
+                        site.is_review_due = False
+                        await self._review_once(name, site)
+                except StoreError:
+                    site.is_review_due = True
+                    await trio.sleep(REVIEW_RETRY_S)
+        site.is_reviewing = False
+
+    async def _review_once(self, name: str, site: _Site) -> None:
+        account = await self._open_account()
+        record = (await SiteRecords(account.client).read(name)).record
+        rights = dict[str, MirrorRight]()
+        if record is not None and not record.revoked_s:
+            rights = list_mirror_rights(account.edge, name, record.group)
+        for stream, known in (rights | site.rights).items():
+            present = rights.get(stream, MirrorRight(known.consumers, []))
+            if present.is_filtered:
+                names = dict.fromkeys([*known.consumers, *present.consumers])
+                await remove_forbidden_consumers(account.client, stream, names, present)
+        site.rights = rights

@@ -1,0 +1,43 @@
+"""What a site may read of the hub's streams through its mirrors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from services.shared.config.copy_rules import EVERYTHING, read_subject_settings
+from services.shared.config.options.declarations import EdgeOptions, SiteGrant
+from services.shared.config.site_template import SITE_PLACEHOLDER, list_mirror_consumers, list_site_streams
+from services.shared.subjects.tokens import covers, is_valid_subject
+
+
+class MirrorRight(NamedTuple):
+    """A site's right to one stream: the names that its consumers may have, and the subjects that they may select."""
+
+    consumers: list[str]
+    filters: list[str]
+
+    @property
+    def is_filtered(self) -> bool:
+        return EVERYTHING not in self.filters
+
+    def allows(self, filters: Iterable[str]) -> bool:
+        """Return whether a consumer with these filters reads only what the site may."""
+        for wanted in filters:
+            if not is_valid_subject(wanted) or not any(covers(each, wanted) for each in self.filters):
+                return False
+        return True
+
+
+def list_mirror_rights(edge: EdgeOptions, site: str, group: str) -> dict[str, MirrorRight]:
+    """Return the site's rights by stream. The filters of the template's mirrors add up, and a `mirror` grant has none."""
+    rights = {stream: MirrorRight(names, []) for stream, names in list_mirror_consumers(edge, site, group).items()}
+    for declaration in list_site_streams(edge, site):
+        mirror = read_subject_settings(declaration).mirror
+        if mirror is not None and mirror.name in rights:
+            # The site replaces this placeholder when it reads its template.
+            rights[mirror.name].filters.extend(each.replace("{{domain()}}", site) for each in mirror.list_filters())
+    for grant in (edge.grant, edge.groups.get(group, SiteGrant()), edge.sites.get(site, SiteGrant())):
+        for stream in grant.mirror:
+            rights[stream.replace(SITE_PLACEHOLDER, site)].filters.append(EVERYTHING)
+    return rights
