@@ -1,6 +1,6 @@
 """A TCP proxy that carries a fixed number of bytes a second in each direction."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
 import trio
@@ -11,13 +11,16 @@ CHUNKS_PER_S = 20
 
 
 @asynccontextmanager
-async def slow_link_to(target: int, *, bytes_per_s: int) -> AsyncIterator[int]:
-    """Yield a free port that leads to the local port `target`."""
+async def slow_link_to(
+    target: int, *, bytes_per_s: int, on_carried: Callable[[int], object] = lambda _: None
+) -> AsyncIterator[int]:
+    """Yield a free port that leads to the local port `target`. `on_carried` gets the size of each chunk."""
 
     async def pump(source: trio.SocketStream, sink: trio.SocketStream, scope: trio.CancelScope) -> None:
         with suppress(trio.BrokenResourceError):
             while data := await source.receive_some(bytes_per_s // CHUNKS_PER_S):
                 await pace(len(data) / bytes_per_s, why="the speed of the link")
+                on_carried(len(data))
                 await sink.send_all(data)
         scope.cancel()
 

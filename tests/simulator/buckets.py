@@ -48,6 +48,11 @@ class Buckets:
     async def compact_key(self, via: Node, key: int) -> None:
         """Delete a key, and remove its marker as `nats kv compact` does."""
         await self.delete_key(via, key)
+        await self.purge_key(via, key)
+
+    @action
+    async def purge_key(self, via: Node, key: int) -> None:
+        """Remove a key without a marker."""
         await self._cluster.change(via.name, f"STREAM.PURGE.KV_{SETTINGS}", {"filter": f"$KV.{SETTINGS}.{key}"})
 
     @action

@@ -374,7 +374,7 @@ impl ToPy for queries::BlockingKey {
 }
 impl ToPy for queries::CapturedStream {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { config, view, source_seqs, dead_letters } => instance!(py, queries.CapturedStream(config, view, source_seqs, dead_letters)),
+        Self { config, view, source_seqs, dead_letters, history } => instance!(py, queries.CapturedStream(config, view, source_seqs, dead_letters, history)),
     } }
 }
 impl ToPy for queries::Concern {
@@ -489,7 +489,7 @@ impl ToPy for queries::SequenceInfo {
 }
 impl ToPy for queries::SourceView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { key, index, config, seq, message_seq, message_time, identity, lag, active, error } => instance!(py, queries.SourceView(key, index, config, seq, message_seq, message_time, identity, lag, active, error)),
+        Self { key, index, config, seq, message_seq, message_time, identity, lag, active, error, has_history, removals, rebuilds, is_rebuilding } => instance!(py, queries.SourceView(key, index, config, seq, message_seq, message_time, identity, lag, active, error, has_history, removals, rebuilds, is_rebuilding)),
     } }
 }
 impl ToPy for queries::StoredMessage {
@@ -523,7 +523,7 @@ impl ToPy for queries::WaitingConsumer {
     } }
 }
 impl FromPy for commands::AttachSource {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { link, key, deliver, identity, label, after_seq, takes_acks })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { link, key, deliver, identity, label, after_seq, takes_acks, rebuilds })) }
 }
 impl FromPy for commands::Command {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(match variant(value)?.to_str()? {
@@ -535,7 +535,7 @@ impl FromPy for commands::Command {
         "Pause" => fields!(value, Self::Pause { name, pause_until }),
         "Reset" => fields!(value, Self::Reset { name, seq }),
         "SetState" => fields!(value, Self::SetState { name, state }),
-        "EndBatch" => fields!(value, Self::EndBatch { remove, sources, dead_letters }),
+        "EndBatch" => fields!(value, Self::EndBatch { remove, sources, dead_letters, history }),
         "Unpin" => fields!(value, Self::Unpin { name, group }),
         "EndPulls" => fields!(value, Self::EndPulls {  }),
         "EndInheritedPulls" => fields!(value, Self::EndInheritedPulls {  }),

@@ -39,6 +39,10 @@ pub enum RecordKind {
     Clock = 10,
     /// The stream's copy has stored the messages up to a sequence. From format 13 on.
     Confirmed = 12,
+    /// The entry is the first of its leader, or a restore continues the history of its backup. From format 13 on.
+    History = 14,
+    /// What a mirror or source has learned about its origin's history and removals. From format 13 on.
+    Origin = 15,
 }
 
 impl RecordKind {
@@ -55,6 +59,8 @@ impl RecordKind {
             Self::DeadLetter,
             Self::Clock,
             Self::Confirmed,
+            Self::History,
+            Self::Origin,
         ]
         .into_iter()
         .find(|&kind| kind as u8 == number)

@@ -139,6 +139,8 @@ impl Rule {
 
     /// The log records what a stream's copy has confirmed, and the stream's limits remove no later message.
     pub const CONFIRMED_COPIES: Self = Self { since: 13 };
+    /// The log names its leaders' epochs and those of the stream's origins, and a mirror of a bucket follows removals.
+    pub const HISTORIES: Self = Self { since: 13 };
 }
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment.

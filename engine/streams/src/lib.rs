@@ -14,6 +14,7 @@
 //! | `publish` | validation, deduplication, batches and PubAcks |
 //! | `retention`, `query` | limits, expiry and retention policies; direct get, message get and stream info |
 //! | `consumer`, `raft`, `schedule` | delivery and acks; replication; message schedules |
+//! | `history` | the identity of a stream's history, and what its copies are told of it |
 //! | `api`, `entry`, `store`, `wal` | configuration, commands and output; Raft entry payloads; message blocks; the WAL |
 //! | `encoding`, `formats` | binary fields, headers and times; file versions |
 #![forbid(unsafe_code)]
@@ -25,6 +26,7 @@ mod dead_letters;
 mod encoding;
 pub mod entry;
 pub mod formats;
+mod history;
 mod publish;
 mod query;
 pub mod raft;

@@ -62,7 +62,16 @@ class LettersStep(msgspec.Struct, frozen=True, tag="add_dead_letters"):
         return commands.EndBatch(dead_letters=msgspec.convert(self.letters, list[LetterBackup]))
 
 
-RestoreStep: TypeAlias = CreateStep | PositionStep | LettersStep
+class HistoryStep(msgspec.Struct, frozen=True, tag="continue_history"):
+    """Continues the history of the backup. Only the nodes of a cluster that has stored format 13 know this step."""
+
+    history_hex: str
+
+    def to_command(self) -> commands.Command[object]:
+        return commands.EndBatch(history=bytes.fromhex(self.history_hex))
+
+
+RestoreStep: TypeAlias = CreateStep | PositionStep | LettersStep | HistoryStep
 RestorePhase: TypeAlias = Iterable[Iterable[RestoreStep]]
 """Series of steps. Each series runs in order, and different ones may run at the same time."""
 
@@ -81,12 +90,16 @@ def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, bytes]:
     }
 
 
-def encode_archive_head(state: StreamState, saved: Mapping[str, bytes], letters: Sequence[LetterBackup] = ()) -> bytes:
-    """Encode the entries that precede the messages. The letters join the state, where other servers ignore them."""
+def encode_archive_head(
+    state: StreamState, saved: Mapping[str, bytes], letters: Sequence[LetterBackup] = (), history: bytes = b""
+) -> bytes:
+    """Encode the entries that precede the messages. The last two join the state, where other servers ignore them."""
     heads = [encode_entry(CONSUMERS + name, consumer) for name, consumer in saved.items()]
     encoded = encode_json(replace(state, consumer_count=len(heads)))
     if letters:
         encoded = merge_objects(encoded, msgspec.json.encode({"dead_letters": letters}))
+    if history:
+        encoded = merge_objects(encoded, msgspec.json.encode({"history": history}))
     entry = encode_entry(STATE, encoded)
     if len(entry) > ENTRY_BYTES_MAX:
         cause = "the waiting dead letters are too large for an archive; use `natsfleet backup`"

@@ -57,7 +57,9 @@ async def _generate_archive(capture: Capture) -> AsyncIterator[bytes]:
     """Yield the compressed archive incrementally."""
     compressor, state = S2Session("s2_fast"), describe_state(capture)
     saved = await capture.take_consumers()
-    head = await trio.to_thread.run_sync(encode_archive_head, state, saved, capture.stream.dead_letters)
+    head = await trio.to_thread.run_sync(
+        encode_archive_head, state, saved, capture.stream.dead_letters, capture.stream.history
+    )
     for start in range(0, len(head), CHUNK_BYTES):
         yield compressor.compress(head[start : start + CHUNK_BYTES])
         await trio.lowlevel.checkpoint()

@@ -14,6 +14,7 @@ from services.jetstream_node.sourcing.identity import build_identity_header
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.subjects import API_PREFIX
 from services.shared.wire.base62 import short_hash
+from services.shared.wire.copy_requests import build_copy_metadata
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.times import rfc3339
@@ -85,10 +86,12 @@ def build_consumer_request(
     supports_sourcing: bool = True,
     in_memory: bool = False,
     start_ns: int = 0,
+    removals: str = "",
+    is_full: bool = False,
 ) -> ConsumerRequest:
     """Build the request for a consumer that starts after `last_seq`, or at the time `start_ns` if that is given.
 
-    `token` must be unique.
+    `token` must be unique. A mirror of a bucket asks for `removals`, and for those first if it `is_full`.
 
     A source requires the origin to have this `identity`, since a recreated stream holds different messages. A mirror
     cannot start over, so it sends none.
@@ -120,6 +123,7 @@ def build_consumer_request(
             f"_nats.{kind}.stream": stream.name,
             f"_nats.{kind}.acc": account,
             **({f"_nats.{kind}.domain": domain} if domain else {}),
+            **build_copy_metadata(removals=removals, is_full=is_full),
         },
     )
     if start_ns:

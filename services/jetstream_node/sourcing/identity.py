@@ -5,7 +5,10 @@ mismatch the origin returns an error with the current identity, and the source r
 
 If the origin has lost its tail, a source goes back and copies the new messages. A mirror has given their sequences to
 the lost ones, so it differs from its origin for good. It records that in the identity field of its progress, for which
-a mirror has no other use.
+a mirror has no other use. A mirror of a natsfleet bucket is rebuilt instead.
+
+The stream worker finds a lost tail, from the history that a natsfleet origin sends it or else from timestamps. See
+`docs/design/copies.md`.
 """
 
 from __future__ import annotations
@@ -50,6 +53,15 @@ def describe_difference(identity: str) -> ApiError | None:
         ErrorCode.MIRROR_SETUP_FAILED,
         f"the mirror differs from its origin from sequence {identity.removeprefix(_DIFFERS_FROM)} on: the origin lost "
         "messages or was recreated, and uses their sequences again; save what only the mirror holds, and recreate it",
+    )
+
+
+def describe_rebuild() -> ApiError:
+    """Return the error of a mirror that has started over."""
+    return ApiError(
+        ErrorCode.MIRROR_SETUP_FAILED,
+        "the mirror is being rebuilt, because its origin was restored or recreated, or has lost its last changes; "
+        "it answers no reads until it has caught up",
     )
 
 

@@ -18,7 +18,7 @@ from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
 from services.jetstream_node.sourcing.consumer_request import DOMAIN_HEARTBEAT_NS, format_opening_subject
-from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, mark_mirror
+from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, describe_rebuild, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
 from services.jetstream_node.sourcing.presence import Presence
 from services.jetstream_node.storage.worker_client import WorkerClient
@@ -331,14 +331,18 @@ class Link:
         self._has_durable |= consumer.takes_acks
         if self.origin.is_mirror and (consumer.identity or not consumer.takes_acks):
             self._set_difference(consumer.identity)
+        state = await self._query_state()
+        if state.is_rebuilding:
+            self.warn(describe_rebuild().description)
         attach = commands.AttachSource(
             link=self.number,
-            key=(await self._query_state()).key,
+            key=state.key,
             deliver=consumer.deliver,
             identity=consumer.identity,
             label=format_label(self.origin.source),
             after_seq=consumer.after_seq,
             takes_acks=consumer.takes_acks,
+            rebuilds=consumer.rebuilds,
         )
         await self._store.execute(self._group, attach)
         subscriptions = [Subscription(self.origin.account.number, consumer.deliver, self._group << KIND_BITS | SOURCED)]
@@ -378,6 +382,8 @@ def describe_source(
     """Describe a mirror or source by what a replica knows of it. `error` is that of the leader's link."""
     if error is None and (difference := describe_difference(state.identity if state else "")):
         error = difference.info
+    if error is None and state and state.is_rebuilding:
+        error = describe_rebuild().info
     return SourceInfo(
         name=source.name,
         lag=state.lag if state else 0,

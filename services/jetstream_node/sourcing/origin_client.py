@@ -56,6 +56,8 @@ class OriginConsumer(Struct, frozen=True, kw_only=True):
     takes_acks: bool
     has_messages: bool
     heartbeat_s: float
+    rebuilds: int = 0
+    """That of the progress after which it starts."""
 
 
 class _Config(Struct, frozen=True):
@@ -106,7 +108,7 @@ class OriginClient:
     async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
         """Return a consumer that delivers at least the messages after `progress`."""
         if self.source.consumer.name:
-            return await self._reset(progress.identity, timeout_s)
+            return replace(await self._reset(progress.identity, timeout_s), rebuilds=progress.rebuilds)
         while True:
             try:
                 return await self._resume(progress, timeout_s)
@@ -132,8 +134,11 @@ class OriginClient:
         Later messages can have the same timestamp. A durable consumer cannot be replaced if it has passed over them, so
         the request includes that time unless the origin is known to have limits retention. The stream worker drops what
         was copied before.
+
+        A copy that knows its origin's history asks by sequence, unless the origin may keep the consumer and its start.
         """
-        if not progress.message_time or (self.is_mirror and progress.identity):
+        is_exact = progress.has_history and (bool(progress.removals) or not self._may_be_durable)
+        if is_exact or not progress.message_time or (self.is_mirror and progress.identity):
             return await self._create(progress, timeout_s)
         overlaps = self._may_be_durable
         consumer = await self._create(progress, timeout_s, start_ns=progress.message_time + int(not overlaps))
@@ -142,7 +147,8 @@ class OriginClient:
         if consumer.after_seq > progress.seq:
             # The messages in between have the same timestamp or were removed, or the origin's clock has stepped back.
             return await self._create(progress, timeout_s)
-        if self.is_mirror and not consumer.has_messages and consumer.after_seq < progress.message_seq:
+        is_shorter = not consumer.has_messages and consumer.after_seq < progress.message_seq
+        if self.is_mirror and is_shorter and not progress.has_history:
             if overlaps:
                 return await self._resume(progress, timeout_s)  # The filter may exclude a message of the same time.
             marked = replace(progress, identity=mark_mirror(equal_until=consumer.after_seq))
@@ -161,13 +167,15 @@ class OriginClient:
             token=generate_token(),
             supports_sourcing=self._supports_sourcing,
             in_memory=self._in_memory,
+            removals=progress.removals,
+            is_full=progress.error is not None,
         )
         if self._has_short_heartbeat:
             request = replace(request, config=replace(request.config, idle_heartbeat=SECOND_NS))
         response = await self._request(request.subject, request.headers, request.encode(), timeout_s)
         consumer = self._describe(response, request.config.deliver_subject, progress.identity)
         self._may_be_durable = consumer.takes_acks
-        return consumer
+        return replace(consumer, rebuilds=progress.rebuilds)
 
     async def _reset(self, identity: str, timeout_s: float) -> OriginConsumer:
         subject = format_opening_subject(self.source, self.consumer_name)

@@ -13,6 +13,7 @@ from services.shared.config.mirror_rules import MirrorRight
 from services.shared.config.units import SECOND
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.wire.base62 import short_hash
+from services.shared.wire.copy_requests import select_copy_metadata
 from services.shared.wire.edge import format_downward_prefix
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -95,7 +96,7 @@ async def _open(
         raise RejectedError("a site can mirror only a stream with limits retention, from which reading removes nothing")
     owner = _identify_mirror(choices)
     name = await _free_consumer_name(client, stream, allowed[stream].consumers, owner)
-    metadata = {"_nats.mirror.domain": site, OWNER_KEY: owner}
+    metadata = {"_nats.mirror.domain": site, OWNER_KEY: owner} | select_copy_metadata(choices.metadata)
     config = msgspec.to_builtins(choices) | {
         "name": name,
         "ack_policy": "none",

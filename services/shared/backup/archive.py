@@ -10,6 +10,8 @@ from msgspec import Struct
 
 from services.shared.wire.integers import encode_varint
 
+HISTORY_FORMAT_MIN: Final = 13
+"""From this stored format on, a restored stream continues the history of its backup."""
 MAGIC: Final = b"NATSARC1"
 END: Final = bytes(5)
 STATE: Final = "state.json"

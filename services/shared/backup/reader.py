@@ -40,6 +40,7 @@ class StreamBounds(msgspec.Struct, frozen=True):
 
 class _SavedState(StreamBounds, frozen=True):
     dead_letters: list[LetterBackup] = []
+    history: bytes = b""
 
 
 class Batch(NamedTuple):
@@ -56,6 +57,7 @@ class Backup(NamedTuple):
     consumers: dict[str, SavedConsumer]
     data: Iterator[bytes]
     dead_letters: list[LetterBackup]
+    history: bytes = b""
 
 
 class _TarMember(NamedTuple):
@@ -94,17 +96,18 @@ def open_backup(file: IO[bytes], bounds: StreamBounds, *, may_split: bool = Fals
     if plain.read(len(MAGIC)) != MAGIC:
         return _open_tar(file, bounds, may_split=may_split)
     chunks, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
-    letters = list[LetterBackup]()
+    letters, history = list[LetterBackup](), b""
     for chunk in chunks:
         buffer += chunk
         while (entry := read_entry(buffer, allows_partial=True)) is not None:
             if entry.seq or not entry.name:
-                return Backup(bounds, consumers, chain([bytes(buffer)], chunks), letters)
+                return Backup(bounds, consumers, chain([bytes(buffer)], chunks), letters, history)
             _check_entry_size(entry.size)
             payload = _complete_payload(entry.payload, plain, missing_bytes=entry.size - len(buffer))
             if entry.name == STATE:
                 state = decode_json(payload, _SavedState, bytes_max=ENTRY_BYTES_MAX)
                 bounds, letters = StreamBounds(state.first_seq, state.last_seq), state.dead_letters
+                history = state.history
             elif entry.name.startswith(CONSUMERS):
                 consumers[entry.name.removeprefix(CONSUMERS)] = decode_saved_consumer(payload, may_split=may_split)
             else:

@@ -102,7 +102,7 @@ class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     `definitions` has the JSON configurations of consumers, which replace those of the same names. With a `part`, each
     position in `consumers` is that part of a large one. `sources` has origin sequences by a source's index. They advance
     the positions that the messages have set. If a stream that never had a message `was_purged`, it reports sequence 1 as
-    its first.
+    its first. `history` is that of the backup's capture. It needs stored format 13, and must follow the last message.
     """
 
     entries: bytes = b""
@@ -112,6 +112,7 @@ class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     consumers: dict[str, ConsumerState] = {}
     part: Part = ""
     sources: dict[int, Annotated[int, msgspec.Meta(ge=0)]] = {}
+    history: bytes = b""
     was_purged: bool = False
     after_seq: int = 0
 

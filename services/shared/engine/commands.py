@@ -116,6 +116,8 @@ class EndBatch(Command[LoadResult], frozen=True):
     sources: Sequence[SourcePosition] = ()
     dead_letters: Sequence[LetterBackup] = ()
     """They join the waiting dead letters, and must precede the positions of their consumers. Needs format 13."""
+    history: bytes = b""
+    """The `history` of the backup's capture, which must follow its last message. It is ignored before format 13."""
 
 
 class Unpin(Command[None], frozen=True):
@@ -149,3 +151,5 @@ class AttachSource(Command[None], frozen=True):
     """The origin sequence before the consumer's first delivery."""
     takes_acks: bool
     """The consumer has the `flow_control` ack policy."""
+    rebuilds: int
+    """The `rebuilds` of the view from which the consumer's start was taken."""

@@ -114,6 +114,8 @@ class CapturedStream(Struct, frozen=True):
     source_seqs: list[int]
     """The last origin sequence of the mirror or of each source, in the order of the configuration."""
     dead_letters: list[LetterBackup]
+    history: bytes
+    """The encoded identity of its history, which is empty before format 13."""
 
 
 Concern: TypeAlias = Literal["stalled", "near_retention", "behind", "redelivering"]
@@ -347,6 +349,14 @@ class SourceView(Struct, frozen=True):
     """The time since its last activity in nanoseconds, or -1."""
     error: ApiError | None
     """Why the stream rejected the next message."""
+    has_history: bool
+    """It knows its origin's history, so it needs no timestamps to find where that continues."""
+    removals: str
+    """For a mirror of a bucket, tells the origin which removals it has followed. Empty for any other copy."""
+    rebuilds: int
+    """How often such a mirror has started over, because its origin's history had changed."""
+    is_rebuilding: bool
+    """It has only a part of the bucket since then."""
 
 
 class Sources(Query[list[SourceView]], frozen=True):

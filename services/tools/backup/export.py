@@ -34,6 +34,7 @@ class Head(msgspec.Struct, frozen=True):
     consumers: dict[str, SavedConsumer] = {}
     sources: dict[int, int] = {}
     dead_letters: list[LetterBackup] = []
+    history: bytes = b""
     capture: int = 0
 
 

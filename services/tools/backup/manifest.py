@@ -66,6 +66,8 @@ class StreamBackup(msgspec.Struct, frozen=True, kw_only=True):
     sources: dict[int, int] = {}
     """The last origin sequence of each source, by its index."""
     dead_letters: list[LetterBackup] = []
+    history: bytes = b""
+    """Tells the stream's mirrors and sources how much of what they have copied a restored stream has."""
     reached_end: bool = True
     """Releases up to 1.2.0 wrote false if publishers were faster than the backup. It may then lack overwritten keys."""
 

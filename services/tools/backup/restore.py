@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypedDict
 
+from services.shared.backup.archive import HISTORY_FORMAT_MIN
 from services.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS
 from services.shared.backup.plans import Activation
 from services.shared.client.errors import CommandError
@@ -271,7 +272,16 @@ class Restore:
 
             with bar:
                 js, wanted = self._api(task), task.wanted
-                await fill(js, self._repository, wanted, staged, with_letters=self._has_letters, on_loaded=on_loaded)
+                has_history = self._deployment.staging_format >= HISTORY_FORMAT_MIN
+                await fill(
+                    js,
+                    self._repository,
+                    wanted,
+                    staged,
+                    with_letters=self._has_letters,
+                    with_history=has_history,
+                    on_loaded=on_loaded,
+                )
             self._digests[task.key] = digest.hexdigest() if self._settings.with_digests else ""
             equal = f"{counted(wanted.saved.messages, 'message')} equal"
             progress(f"  [{len(self._digests)}/{len(tasks)}] {task.key}: {equal}")

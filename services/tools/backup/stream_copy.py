@@ -102,6 +102,7 @@ class StreamCopy:
             consumers=head.consumers,
             sources=head.sources,
             dead_letters=head.dead_letters,
+            history=head.history,
         )
 
     async def _copy_capture(self, *, is_final: bool) -> None:

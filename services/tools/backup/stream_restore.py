@@ -97,6 +97,7 @@ async def fill(
     staged: str,
     *,
     with_letters: bool,
+    with_history: bool = False,
     on_loaded: Callable[[Chunk, bytes], Awaitable[None]],
 ) -> None:
     """Import what the stream `staged` lacks, and compare all of it with the backup. `on_loaded` gets the entries."""
@@ -129,6 +130,8 @@ async def fill(
             f"it has {loaded.messages} messages up to sequence {loaded.last_seq}, "
             f"but the backup has {saved.messages} up to {last_seq}"
         )
+    if saved.history and with_history:
+        await load(js, staged, ImportBatch(history=saved.history))
     for letters in split_letters(wanted.dead_letters if with_letters else ()):
         await load(js, staged, ImportBatch(dead_letters=letters))
     await define_consumers(js, staged, {name: each.config for name, each in wanted.consumers.items()})

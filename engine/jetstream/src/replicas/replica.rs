@@ -221,6 +221,7 @@ impl Replica {
             self.stream.record_outcome(&mut entry);
         }
         self.stream.record_clock(&mut entry);
+        self.stream.record_epoch(&mut entry, format);
         let mut data = entry.with_format(format).into_bytes();
         if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
             data.shrink_to_fit();

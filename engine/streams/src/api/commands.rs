@@ -65,6 +65,9 @@ pub enum Command {
         /// They join the waiting dead letters, and must precede the positions of their consumers. Needs format 13.
         #[serde(default)]
         dead_letters: Vec<LetterBackup>,
+        /// The `history` of the backup's capture, which must follow its last message. It is ignored before format 13.
+        #[serde(default)]
+        history: Vec<u8>,
     },
     /// Unpins the client of a priority group.
     Unpin {
@@ -106,6 +109,8 @@ pub struct AttachSource {
     pub after_seq: u64,
     /// The consumer has the `flow_control` ack policy.
     pub takes_acks: bool,
+    /// The `rebuilds` of the view from which the consumer's start was taken.
+    pub rebuilds: u64,
 }
 
 /// Stream sequences from `first` to `last`, inclusive.

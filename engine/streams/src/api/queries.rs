@@ -335,6 +335,8 @@ pub struct CapturedStream {
     /// The last origin sequence of the mirror or of each source, in the order of the configuration.
     pub source_seqs: Vec<u64>,
     pub dead_letters: Vec<LetterBackup>,
+    /// The encoded identity of its history, which is empty before format 13.
+    pub history: Vec<u8>,
 }
 
 /// A dead letter that waits for its `target`. Backups store these fields (`docs/formats.md#backups`).
@@ -374,4 +376,12 @@ pub struct SourceView {
     pub active: i64,
     /// Why the stream rejected the next message.
     pub error: Option<ApiError>,
+    /// It knows its origin's history, so it needs no timestamps to find where that continues.
+    pub has_history: bool,
+    /// For a mirror of a bucket, tells the origin which removals it has followed. Empty for any other copy.
+    pub removals: String,
+    /// How often such a mirror has started over, because its origin's history had changed.
+    pub rebuilds: u64,
+    /// It has only a part of the bucket since then.
+    pub is_rebuilding: bool,
 }

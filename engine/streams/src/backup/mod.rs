@@ -16,6 +16,7 @@ pub use transfer::split_consumer;
 pub(crate) use transfer::{propose_entries, push_entries};
 
 use crate::api::SequenceRange;
+use crate::encoding::binary::{push_varint, read_varint};
 use crate::encoding::headers::find_header;
 use crate::entry::SUBJECT_BYTES_MAX;
 use crate::store::{Message, SEQUENCE_MAX};
@@ -23,33 +24,12 @@ use crate::store::{Message, SEQUENCE_MAX};
 /// `Nats-Stream-Source` has the stream, the sequence, the filters, the destinations and the subject, then the identity.
 const FIELDS_BEFORE_IDENTITY: usize = 5;
 
-fn push_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 pub(crate) fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
     let Message { seq, time_ns, subject, headers, payload } = *message;
     push_varint(out, subject.len() as u64);
     push_varint(out, (time_ns << 1 ^ time_ns >> 63) as u64);
     [seq, headers.len() as u64, payload.len() as u64].into_iter().for_each(|number| push_varint(out, number));
     [subject, headers, payload].into_iter().for_each(|part| out.extend_from_slice(part));
-}
-
-fn read_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (&byte, after) = rest.split_first()?;
-        *rest = after;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 /// Splits off the first entry. Returns `None` if it is incomplete.

@@ -38,8 +38,15 @@ const BYTES_PER_WORK: usize = 512;
 impl Consumer {
     /// Delivers messages up to the consumer's allowance. Returns true if more may be ready.
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
+        self.announce_history(ctx);
         self.seek_confirmation(ctx);
-        let has_more = self.deliver_pass(ctx);
+        if ctx.is_withheld {
+            return false;
+        }
+        let has_more = self.make_room_in_copy(ctx)
+            || self.deliver_pass(ctx)
+            || self.report_removals(ctx)
+            || self.deliver_markers(ctx);
         self.seek_confirmation(ctx);
         if !self.is_ordered() {
             return has_more;
@@ -132,7 +139,7 @@ impl Consumer {
     }
 
     #[inline]
-    fn has_receiver(&mut self, now_ns: i64) -> bool {
+    pub(super) fn has_receiver(&mut self, now_ns: i64) -> bool {
         if self.leader.wake_ns > now_ns || self.is_held() {
             return false;
         }

@@ -344,7 +344,7 @@ impl Consumer {
         message: &InboundMessage<'_>,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
-        if !self.take_confirmation(message, ctx) {
+        if self.take_full_response(message) || !self.take_confirmation(message, ctx) {
             return;
         }
         if !self.leader.push.handle_response(message.subject) || self.config.ack_policy != AckPolicy::FlowControl {

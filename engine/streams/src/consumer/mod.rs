@@ -11,6 +11,7 @@ mod deliver;
 mod dispatch;
 mod displaced_blocks;
 mod early;
+mod feed;
 mod gap;
 mod handlers;
 mod holds;
@@ -33,6 +34,7 @@ mod pull;
 mod push;
 mod recent;
 mod registry;
+mod removal_scan;
 mod stale_deliveries;
 mod start;
 mod state;
@@ -43,8 +45,10 @@ mod takeover;
 mod timer_sweep;
 mod timers;
 mod trend;
+mod vanished;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use natsfleet_core::collections::hash::Rng;
 
@@ -52,6 +56,7 @@ pub use crate::api::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, R
 pub(crate) use confirmation::asks_for_confirmation;
 pub(crate) use confirmed::{logs_confirmations, Confirmed};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
+pub(crate) use feed::{FULL_HEADER, NEW_COPY};
 pub(crate) use handlers::AckRecord;
 pub(crate) use initial_seqs::InitialSeqs;
 pub(crate) use pending::RemovedSeqs;
@@ -62,12 +67,14 @@ pub(crate) use registry::Consumers;
 pub(crate) use start::{skips_old_revisions, InitialSearch};
 pub(crate) use state::StateDraft;
 pub(crate) use status::Ending;
+pub(crate) use vanished::Marker;
 
 use crate::api::{Effects, StreamContext, StreamSetup, WallClock};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
 use crate::formats::{Format, Rule};
+use crate::history::History;
 use crate::store::{BlockStorage, Filter, Step, Store, Tally};
 pub(crate) use early::EarlyStart;
 use holds::Holds;
@@ -95,6 +102,9 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     /// The name of the stream's copy, and what it has stored.
     pub(crate) copy: Option<&'a str>,
     pub(crate) confirmed: &'a mut Confirmed,
+    pub(crate) history: &'a History,
+    /// The stream is a mirror that is being rebuilt, so nothing is delivered.
+    pub(crate) is_withheld: bool,
 }
 
 /// Maximum length of a `DeliveryRun`.
@@ -124,6 +134,10 @@ struct LeaderState {
     /// For a watcher: the messages of its initial listing that later ones have replaced before their delivery.
     /// Followers note them too, so that a listing stays complete through a change of leader.
     replaced: std::collections::BTreeSet<u64>,
+    /// For a watcher of a mirror: the subjects that the origin has removed. Followers note them too.
+    markers: VecDeque<Arc<Marker>>,
+    /// For the consumer of a natsfleet mirror or source.
+    feed: Option<Box<feed::Feed>>,
     /// Sequences to redeliver before any new message.
     redeliveries: VecDeque<u64>,
     /// Cached count of undelivered messages, computed on demand. A follower drops it when it applies a delivery.
@@ -279,6 +293,7 @@ impl Consumer {
             delivered_ns: self.leader.delivered_ns,
             acked_ns: self.leader.acked_ns,
             replaced: std::mem::take(&mut self.leader.replaced),
+            markers: std::mem::take(&mut self.leader.markers),
             ..LeaderState::default()
         };
         self.leader.push.bound = bound;
@@ -455,7 +470,7 @@ impl Consumer {
         (self.leader.stale_deliveries, self.leader.replaced) = Default::default();
         (self.leader.scanned_to, self.leader.has_scanned) = (0, false);
         self.leader.redeliveries.clear();
-        (self.leader.sweep, self.leader.is_expiring) = (None, false);
+        (self.leader.sweep, self.leader.is_expiring, self.leader.feed) = (None, false, None);
         self.leader.push.reset_window();
         (self.leader.num_pending, self.leader.delivered_ns, self.leader.acked_ns) = (None, 0, 0);
     }
@@ -480,6 +495,9 @@ impl Consumer {
         let (mut removed, delivered) = (Vec::new(), self.position.delivered);
         let (committed, gap_end) = (self.position.committed.stream, self.pass_over_gap());
         while let Some(DeliveryRun { seq, consumer_seq, length }) = DeliveryRun::read(rest) {
+            if !ctx.is_leader && seq <= committed {
+                self.leader.markers = VecDeque::new(); // the leader has begun to send them
+            }
             for offset in 0..u64::from(length) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
                 if self.is_ordered() {

@@ -239,7 +239,7 @@ impl Consumers {
 
     /// Calls `visit` for each consumer whose filter matches `subject`.
     #[inline]
-    fn for_each_matching(&mut self, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
+    pub(super) fn for_each_matching(&mut self, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
         if self.list.is_empty() {
             return;
         }
@@ -260,12 +260,14 @@ impl Consumers {
     }
 
     /// Calls `visit` for each consumer that matches `subject` or delivered the message under an earlier filter.
-    /// Wakes those that lose a pending message, which may have held them at `max_ack_pending`.
+    /// Wakes those that lose a pending message, which may have held them at `max_ack_pending`, and those that
+    /// report the removal to a mirror.
     pub(crate) fn for_each_affected(&mut self, seq: u64, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
         let (mut ready, entry_ns) = (std::mem::take(&mut self.ready), self.entry_ns);
         let mut visit = |consumer: &mut Consumer| {
             consumer.track_removals(entry_ns, &mut visit);
-            if consumer.leader.lost_pending && !std::mem::replace(&mut consumer.leader.queued, true) {
+            let has_work = consumer.leader.lost_pending || consumer.has_removals();
+            if has_work && !std::mem::replace(&mut consumer.leader.queued, true) {
                 ready.push(consumer.number);
             }
         };

@@ -35,6 +35,7 @@ impl Consumer {
             heartbeat,
             self.leader.push.acks_due_ns.unwrap_or(NEVER),
             self.leader.push.confirmation.as_ref().map_or(NEVER, |confirmation| confirmation.due_ns()),
+            self.report_due_ns(),
             self.leader.ack_due_ns,
             self.leader.waiting.due_ns(),
             self.leader.waiting.absent_due_ns(),
@@ -95,6 +96,7 @@ impl Consumer {
         self.leader.waiting.tick_absent(now_ns, |inbox| ctx.out.probe_interest(address, inbox, true));
         self.leader.stale_deliveries.expire(now_ns).into_iter().for_each(|seq| self.release_key(seq));
         if self.leader.push.bound && self.leader.push.heartbeat_due_ns <= now_ns {
+            self.announce_history(ctx);
             let (to, stalled) = (self.config.deliver_subject.as_bytes(), self.leader.push.outstanding_reply());
             status::send_heartbeat(ctx.out, ctx.setup.account, to, self.heartbeat_position(), stalled);
             self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
@@ -190,7 +192,8 @@ impl Consumer {
 
     /// Reports a consumer that has messages and an eligible receiver but is not delivering.
     fn detect_stall<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let is_unblocked = self.blocked_reason(ctx.now_ns).is_none() && !self.is_counting(ctx.store, ctx.step);
+        let is_unblocked =
+            !ctx.is_withheld && self.blocked_reason(ctx.now_ns).is_none() && !self.is_counting(ctx.store, ctx.step);
         if !is_unblocked || (self.leader.redeliveries.is_empty() && self.num_pending(ctx.store) == 0) {
             self.leader.stuck_since_ns = 0;
         } else if self.leader.stuck_since_ns == 0 {

@@ -112,6 +112,9 @@ impl<B: BlockStorage> Contents<B> {
         let is_removed = self.store.remove_first_block(step, |subjects| {
             !has_timers && self.consumers.on_block_displaced(&block, &subjects, ctx)
         })?;
+        if is_removed {
+            self.notify_oldest_removed();
+        }
         if is_removed && self.consumers.len() == 0 {
             self.count_unclaimed(block.messages, ctx);
         }

@@ -4,6 +4,7 @@ mod corrections;
 mod deadlines;
 mod expiry;
 mod limits;
+mod mirrored;
 mod policy;
 mod removals;
 mod unsent;
@@ -17,6 +18,7 @@ use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::encoding::pieces::Pieces;
 use crate::entry::InboundMessage;
+use crate::history::History;
 use crate::schedule::ScheduleIndex;
 use crate::store::{BlockStorage, Halt, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
@@ -50,6 +52,9 @@ pub(crate) struct Contents<B: BlockStorage> {
     /// The messages that a work queue without consumers has lost to its limits since the last survey.
     pub(crate) unclaimed_losses: u64,
     pub(crate) confirmed: Confirmed,
+    pub(crate) history: History,
+    /// Derived from the progress of the stream's mirror.
+    is_withheld: bool,
 }
 
 /// The progress of a restore. Always `Idle` in format 1.
@@ -110,6 +115,8 @@ impl<B: BlockStorage> Contents<B> {
             step_work: STEP_WORK,
             unclaimed_losses: 0,
             confirmed: Confirmed::default(),
+            history: History::new(seed),
+            is_withheld: false,
         }
     }
 
@@ -203,7 +210,7 @@ impl<B: BlockStorage> Contents<B> {
         now_ns: i64,
         ctx: &'a mut StreamContext<'_>,
     ) -> (&'a mut Consumers, ConsumerContext<'a, B>) {
-        let Self { store, consumers, recent_deliveries, step_work, confirmed, .. } = self;
+        let Self { store, consumers, recent_deliveries, step_work, confirmed, history, is_withheld, .. } = self;
         (
             consumers,
             ConsumerContext {
@@ -218,6 +225,8 @@ impl<B: BlockStorage> Contents<B> {
                 format: ctx.format,
                 copy: ctx.config.metadata.copy.as_deref(),
                 confirmed,
+                history,
+                is_withheld: *is_withheld,
             },
         )
     }
@@ -262,6 +271,7 @@ impl<B: BlockStorage> Contents<B> {
 
     pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
         self.recent_deliveries.clear();
+        self.history.renew_own_id();
         self.consumers.set_leader(is_leader, setup, now_ns);
     }
 
@@ -328,6 +338,10 @@ impl<B: BlockStorage> Contents<B> {
     fn notify_removed(&mut self, seq: u64, id: SubjectId, (reason, cause): (&str, Cause), ctx: &mut StreamContext<'_>) {
         self.schedules.on_removed(seq);
         self.expiry.on_removed(seq);
+        if let Some(subject) = self.history.journal().and_then(|_| self.store.subject(id)) {
+            let totals = self.store.totals();
+            self.history.on_removed(seq, subject.name(), totals.first_seq, totals.messages);
+        }
         if self.consumers.len() == 0 {
             return self.count_unclaimed((cause == Cause::Displaced).into(), ctx);
         }
@@ -335,6 +349,7 @@ impl<B: BlockStorage> Contents<B> {
         let is_leader = ctx.is_leader;
         self.consumers.for_each_affected(seq, subject.name(), |consumer| {
             self.store.add_work(2);
+            consumer.note_removal(cause == Cause::Replaced);
             match cause {
                 Cause::Replaced => consumer.on_replaced(seq),
                 Cause::Displaced if is_leader => consumer.on_displaced(seq, 1, ctx.now_ns),

@@ -143,6 +143,7 @@ impl<B: BlockStorage> Contents<B> {
                 self.schedules.on_purged(first, &self.store, step)?;
                 self.expiry.on_purged(first, &self.store, step)?;
                 self.consumers.on_purged(first);
+                self.notify_oldest_removed();
             }
             Removal::Matching(purge) => self.continue_purge(purge, step, ctx)?,
             Removal::RollUp { subject, keep } => {

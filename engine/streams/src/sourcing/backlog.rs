@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::admission::Demand;
 use super::SourcedMessage;
 use crate::api::{Effects, StreamContext};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, SeqSet, Store};
 
 /// Twice the largest flow control window.
 const BYTES_MAX: usize = 64 << 20;
@@ -44,6 +44,19 @@ impl Backlog {
 
     pub(super) fn is_blocked(&self) -> bool {
         self.demand.is_some()
+    }
+
+    pub(super) fn has_any(&self, seqs: &SeqSet) -> bool {
+        seqs.ranges().any(|range| {
+            let index = self.held.partition_point(|held| held.seq < *range.start());
+            self.held.get(index).is_some_and(|held| range.contains(&held.seq))
+        })
+    }
+
+    /// Drops all messages, so that none is proposed again. Returns whether each of them is on its way to the log.
+    pub(super) fn abandon(&mut self) -> bool {
+        let dropped = std::mem::take(self);
+        dropped.proposed == dropped.held.len()
     }
 
     /// Keeps a message, and proposes it unless earlier ones are waiting.

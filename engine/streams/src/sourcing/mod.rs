@@ -3,15 +3,17 @@
 //! The control plane creates a hidden consumer on the origin and binds its deliver subject to a source with the
 //! `AttachSource` command. The leader checks for gaps and proposes each message in its final form. Each source's progress is
 //! replicated and persistent; a recreated origin is read from its beginning, and one that has lost its tail from
-//! the first sequence that it has used again.
+//! the first sequence that it has used again. A mirror of a bucket also follows removals, and starts over in those cases.
 //!
 //! Replicas may reject a message while later ones are already in the log. Each record therefore names its predecessor,
 //! and is dropped unless that one was stored.
 
 mod admission;
 mod backlog;
+mod backups;
 mod counters;
 mod delivery;
+mod known_history;
 mod origin;
 mod oversized;
 mod progress;
@@ -29,14 +31,17 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::api::{ApiError, AttachSource, Effects, SourceView, StreamConfig, StreamContext};
+use crate::consumer::NEW_COPY;
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
 use crate::formats::Rule;
+use crate::history::Notice;
 use crate::publish::Ingest;
 use crate::retention::{Contents, Loading};
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Step, Unfinished};
 use admission::Rejection;
 use delivery::{exceeds_hop_limit, parse_delivery_metadata};
+use known_history::Change;
 use origin::parse_origins;
 use progress::SourceProgress;
 use record::RESTORED;
@@ -81,15 +86,14 @@ impl Sourcing {
 
     /// Binds a deliver subject to a source, expecting consumer sequence 1 next. A mirror skips to the consumer's start.
     pub(crate) fn attach(&mut self, command: AttachSource, now_ns: i64, out: &mut Effects) {
-        let AttachSource { key, after_seq: seq, .. } = command;
+        let key = command.key;
         let Some(Source { origin, .. }) = self.sources.get_mut(key) else { return };
         let progress = self.progress.get(&key).cloned().unwrap_or_default();
         let overlap = progress.overlap(command.identity.as_bytes(), origin.is_mirror);
-        if origin.is_mirror && seq > progress.seq {
-            let (identity, message) = (command.identity.as_bytes(), InboundMessage::default());
-            SourcedMessage { key, seq, time_ns: 0, identity, message, previous: 0 }.propose(out);
-        }
         self.sources.attach(command, overlap, now_ns);
+        if let Some(Source { origin, subscription: Some(subscription) }) = self.sources.get_mut(key) {
+            subscription.expect_notices(origin, &progress, out);
+        }
     }
 
     pub(crate) fn detach_all(&mut self) {
@@ -103,9 +107,13 @@ impl Sourcing {
         origin.site.as_ref()?.check_size(stored_bytes + subscription.unstored_bytes)
     }
 
-    /// Handles a message, heartbeat or flow control request from a source's consumer.
+    /// Handles a message, notice, heartbeat or flow control request from a source's consumer.
     pub(crate) fn receive(&mut self, message: &InboundMessage<'_>, now_ns: i64, ctx: &mut StreamContext<'_>) {
-        if let Some((origin, subscription)) = self.sources.find_subscriber(message.subject) {
+        let Some((origin, subscription)) = self.sources.find_subscriber(message.subject) else { return };
+        if Notice::is_in(message) {
+            let progress = self.progress.get(&origin.key).cloned().unwrap_or_default();
+            subscription.receive_notice(message, (origin, &progress), now_ns, ctx);
+        } else {
             subscription.receive(message, origin, now_ns, ctx);
         }
     }
@@ -118,10 +126,10 @@ impl Sourcing {
         now_ns: i64,
         ctx: &mut StreamContext<'_>,
     ) {
-        let Some((origin, subscription)) = self.sources.find_subscriber(message.subject) else { return };
+        let Some((_, subscription)) = self.sources.find_subscriber(message.subject) else { return };
         match parse_delivery_metadata(message.reply).filter(|delivery| subscription.needs_space_for(delivery)) {
             Some(delivery) => subscription.reject(&delivery, error, ctx.out),
-            None => subscription.receive(message, origin, now_ns, ctx),
+            None => self.receive(message, now_ns, ctx),
         }
     }
 
@@ -131,9 +139,9 @@ impl Sourcing {
         source.and_then(|source| source.subscription.as_ref()).is_some_and(SourceSubscription::takes_acks)
     }
 
-    /// Handles a record that Raft rejected.
-    pub(crate) fn reject_record(&mut self, body: Reader<'_>, error: &ApiError, out: &mut Effects) {
-        let source = SourcedMessage::read(body).and_then(|sourced| self.sources.get_mut(sourced.key));
+    /// Handles a `Sourced` or `Origin` record that Raft rejected.
+    pub(crate) fn reject_record(&mut self, mut body: Reader<'_>, error: &ApiError, out: &mut Effects) {
+        let source = body.u64().and_then(|key| self.sources.get_mut(key));
         if let Some(subscription) = source.and_then(|source| source.subscription.as_mut()) {
             subscription.fail(error, out);
         }
@@ -153,7 +161,9 @@ impl Sourcing {
             if ctx.format.has(Rule::LOADING_IN_BATCHES) {
                 contents.set_loading(Loading::InBatch, ctx.time_ns);
             }
-            return unchecked::store(&sourced, true, ingest, contents, ctx);
+            unchecked::store(&sourced, true, ingest, contents, ctx);
+            let last_seq = contents.store().totals().last_seq;
+            return contents.history.on_loaded(last_seq);
         }
         let Some(Source { origin, subscription }) = self.sources.get_mut(key) else { return };
         let progress = self.progress.entry(key).or_default();
@@ -182,6 +192,54 @@ impl Sourcing {
         }
     }
 
+    /// Applies an `Origin` record. After an error, another call continues.
+    pub(crate) fn apply_change(
+        &mut self,
+        mut body: Reader<'_>,
+        contents: &mut Contents<impl BlockStorage>,
+        step: Step,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
+        let key = body.u64();
+        if key == Some(RESTORED) {
+            self.apply_restored(body);
+            return Ok(());
+        }
+        let Some(Source { origin, subscription }) = key.and_then(|key| self.sources.get_mut(key)) else {
+            return Ok(());
+        };
+        let is_allowed = |change: &Change<'_>| origin.converges || matches!(change, Change::Adopt(..) | Change::Forget);
+        let Some(change) = Change::read(&mut body).filter(is_allowed) else { return Ok(()) };
+        let can_go_on = change.apply(self.progress.entry(origin.key).or_default(), contents, step, ctx)?;
+        if let Some(subscription) = subscription.as_mut().filter(|_| !can_go_on) {
+            subscription.report_gap(ctx.out);
+        }
+        contents.set_withheld(self.is_rebuilding());
+        Ok(())
+    }
+
+    #[inline]
+    fn mirror(&self) -> Option<&Source> {
+        self.sources.as_slice().first().filter(|source| source.origin.is_mirror)
+    }
+
+    /// Returns whether the stream is a mirror that has started over, and has not caught up since.
+    #[inline]
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        self.mirror()
+            .and_then(|mirror| self.progress.get(&mirror.origin.key))
+            .is_some_and(SourceProgress::is_rebuilding)
+    }
+
+    /// Returns whether the stream is a mirror that has other messages than its origin under some sequences.
+    #[inline]
+    pub(crate) fn differs(&self) -> bool {
+        self.mirror().is_some_and(|Source { origin, subscription }| {
+            self.progress.get(&origin.key).is_some_and(|progress| !progress.identity.is_empty())
+                || subscription.as_ref().is_some_and(|subscription| subscription.differs(origin))
+        })
+    }
+
     /// Continues the sources that wait for space. Call after each entry.
     #[inline]
     pub(crate) fn unblock(&mut self, contents: &mut Contents<impl BlockStorage>, ctx: &mut StreamContext<'_>) {
@@ -203,6 +261,11 @@ impl Sourcing {
             let subscription = subscription.as_ref();
             let error = subscription.and_then(|subscription| subscription.error.clone());
             let last = progress.last_mark().unwrap_or_default();
+            let removals = match progress.seq {
+                _ if !origin.converges => String::new(),
+                0 => NEW_COPY.into(),
+                _ => progress.history.followed.to_string(),
+            };
             SourceView {
                 key: origin.key,
                 index,
@@ -214,6 +277,10 @@ impl Sourcing {
                 lag: subscription.map_or(0, SourceSubscription::lag),
                 active: subscription.and_then(|subscription| subscription.active_ns).map_or(-1, |at_ns| now_ns - at_ns),
                 error,
+                has_history: progress.history.lineage.is_some(),
+                removals,
+                rebuilds: progress.history.rebuilds,
+                is_rebuilding: progress.is_rebuilding(),
             }
         };
         match like {
@@ -229,5 +296,14 @@ impl Sourcing {
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         self.progress = progress::restore(rest)?;
         Some(())
+    }
+
+    pub(crate) fn save_histories(&self, out: &mut Vec<u8>) {
+        known_history::save(&self.progress, out);
+    }
+
+    /// Call after `restore`.
+    pub(crate) fn restore_histories(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+        known_history::restore(&mut self.progress, rest)
     }
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::sites::SiteRules;
 use crate::api::{compile_transform, StreamConfig, TransformConfig};
+use crate::history::is_bucket;
 
 /// The fields of a source configuration that the engine uses.
 #[derive(Debug, Default, Deserialize)]
@@ -48,6 +49,8 @@ pub(super) struct Origin {
     /// Stable key, independent of the source's position in the configuration.
     pub(super) key: u64,
     pub(super) is_mirror: bool,
+    /// A mirror of a bucket, which follows removals and starts over when the history changes.
+    pub(super) converges: bool,
     /// A source, not a mirror, whose origin is in another account or domain.
     pub(super) is_external_source: bool,
     transforms: Vec<Transform>,
@@ -122,6 +125,7 @@ fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig, is_shared
     Origin {
         key: siphash((0, u64::from(is_mirror)), text.as_bytes()),
         is_mirror,
+        converges: is_mirror && is_bucket(&source.name) && !config.sealed,
         is_external_source: !is_mirror && source.external.get("api").is_some_and(|api| api != ""),
         transforms: transforms
             .iter()

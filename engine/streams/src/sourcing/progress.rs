@@ -1,10 +1,11 @@
 //! How far a source has copied its origin, and how it tells when the origin has gone back.
 //!
-//! An origin that loses its tail gives the same sequences to new messages. Their timestamps give them away, because
-//! they are later than that of every message that the source has copied.
+//! An origin that loses its tail gives the same sequences to new messages. If it names no [history](super::known_history),
+//! their timestamps give them away, because they are later than that of every message that the source has copied.
 
 use std::collections::BTreeMap;
 
+use super::known_history::KnownHistory;
 use super::SourcedMessage;
 use crate::encoding::binary::{push_string, Reader};
 use crate::formats::{Format, Rule};
@@ -39,8 +40,9 @@ pub(super) struct SourceProgress {
     /// For a source, the origin's identity. A mirror has none until it differs from its origin.
     pub(super) identity: Vec<u8>,
     pub(super) seq: u64,
-    /// Unknown until a message is copied. Backups do not hold them.
+    /// Unknown until a message is copied. Backups hold them from format 13 on.
     marks: Option<Marks>,
+    pub(super) history: KnownHistory,
 }
 
 impl SourceProgress {
@@ -79,7 +81,10 @@ impl SourceProgress {
     /// Continues after `seq` with whichever origin answers. Going back keeps the timestamp that tells old from new.
     pub(super) fn resume(&mut self, seq: u64) {
         let rewound = |marks: Marks| Marks { last: Mark { seq: seq.min(marks.last.seq), ..marks.last }, ..marks };
-        *self = Self { identity: Vec::new(), seq, marks: self.marks.filter(|_| seq <= self.seq).map(rewound) };
+        let marks = self.marks.filter(|_| seq <= self.seq).map(rewound);
+        let history =
+            if (1..=self.seq).contains(&seq) { std::mem::take(&mut self.history) } else { KnownHistory::default() };
+        *self = Self { identity: Vec::new(), seq, marks, history };
     }
 
     /// Returns what a new consumer of the origin with this identity may deliver again.
@@ -177,7 +182,7 @@ pub(super) fn restore(rest: &mut Reader<'_>) -> Option<BTreeMap<u64, SourceProgr
         let is_marks = entries.get(&(key ^ MARKS_KEY_MASK)).is_some_and(|(_, other)| holds_marks(identity, other));
         match identity.strip_prefix(MARKS_PREFIX).filter(|_| is_marks) {
             Some(body) => marked.push((key ^ MARKS_KEY_MASK, seq, Reader(body))),
-            None => _ = all.insert(key, SourceProgress { seq, identity: identity.to_vec(), marks: None }),
+            None => _ = all.insert(key, SourceProgress { seq, identity: identity.to_vec(), ..Default::default() }),
         }
     }
     for (key, seq, mut body) in marked {
@@ -243,7 +248,7 @@ mod tests {
         save(&all, &mut saved);
         assert_eq!(restore(&mut Reader(&saved)), Some(all));
         saved.splice(12..20, 6_u64.to_le_bytes());
-        let moved = SourceProgress { identity: b"old".to_vec(), seq: 6, marks: None };
+        let moved = SourceProgress { identity: b"old".to_vec(), seq: 6, ..Default::default() };
         assert_eq!(restore(&mut Reader(&saved)).unwrap()[&7], moved);
     }
 }

@@ -83,6 +83,10 @@ pub(super) struct Capture {
 }
 
 impl Capture {
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Returns the place of the first block that may have `seq` or a later message.
     fn place_from(&self, seq: u64) -> usize {
         self.blocks.partition_point(|captured| captured.end_seq <= seq)

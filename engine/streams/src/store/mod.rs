@@ -623,6 +623,15 @@ impl<B: BlockStorage> Store<B> {
         purged
     }
 
+    /// Removes all messages, and starts again at sequence 1. Captures end, because they find blocks by their sequences.
+    pub(crate) fn start_over(&mut self) {
+        let captures: Vec<u64> = self.captures.iter().map(Capture::id).collect();
+        captures.into_iter().for_each(|id| self.end_capture(id, CaptureEnd::Gone));
+        self.clear();
+        self.totals = Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() };
+        (self.examined_until, self.checkpointed_seq) = (0, 0);
+    }
+
     /// Frees the read cache.
     pub fn drop_caches(&mut self) {
         self.pages.clear();

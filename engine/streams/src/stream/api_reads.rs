@@ -83,6 +83,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Writes the response to `STREAM.MSG.GET` for a client that may read every subject.
     pub fn push_message(&mut self, out: &mut Vec<u8>, body: &[u8]) -> Option<()> {
+        self.check_complete().ok()?;
         if let Some(start_time) = serde_json::from_slice::<CommonGet>(body).ok()?.start_time {
             parse_strict_time(&start_time).filter(|&time_ns| time_ns > 0)?;
         }

@@ -47,6 +47,7 @@ fn record_work(kind: RecordKind, body: &[u8]) -> u64 {
         RecordKind::Deliveries => 2 + body.len() as u64 / 8,
         RecordKind::Publisher | RecordKind::DeadLetter => MESSAGE_WORK,
         RecordKind::Sourced => 4,
+        RecordKind::Origin => body.len() as u64,
         _ => 2,
     }
 }
@@ -106,6 +107,7 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().check_no_miss()?;
         self.log.set_applied(index);
         self.log.end_entry(self.contents.store());
+        self.end_history_entry();
         self.replay.on_applied(index, self.contents.store().totals().last_seq);
         self.contents.store_mut().end_plans(index);
         self.contents.store_mut().reclaim_memory();
@@ -165,7 +167,7 @@ impl<B: BlockStorage> Stream<B> {
         if cursor.command.is_none() {
             contents.store_mut().unpin();
         }
-        if !matches!(kind, RecordKind::Time | RecordKind::Command | RecordKind::Clock) {
+        if !matches!(kind, RecordKind::Time | RecordKind::Command | RecordKind::Clock | RecordKind::History) {
             contents.forget_checked();
         }
         match kind {
@@ -199,6 +201,13 @@ impl<B: BlockStorage> Stream<B> {
                 }
                 sourcing.apply(Reader(body), ingest, contents, ctx)
             }
+            RecordKind::History | RecordKind::Origin if !ctx.format.has(Rule::HISTORIES) => {}
+            RecordKind::History => {
+                let last_seq = contents.store().totals().last_seq;
+                contents.history.apply(Reader(body), last_seq);
+                contents.offer_journal(None, ctx);
+            }
+            RecordKind::Origin => sourcing.apply_change(Reader(body), contents, step, ctx)?,
             RecordKind::DeadLetter => {
                 given_up_seq(body).map_or(Ok(()), |seq| contents.store_mut().pin(seq, step))?;
                 self.dead_letters.apply(Reader(body), ingest, contents, ctx)
@@ -279,11 +288,11 @@ impl<B: BlockStorage> Stream<B> {
                         }
                     }
                 }
-                RecordKind::Sourced => self.sourcing.reject_record(Reader(body), error, out),
+                RecordKind::Sourced | RecordKind::Origin => self.sourcing.reject_record(Reader(body), error, out),
                 RecordKind::Deliveries | RecordKind::Ack | RecordKind::ConsumerProgress | RecordKind::DeadLetter => {
                     push_record(&mut out.propose, kind, |record| record.extend_from_slice(body))
                 }
-                RecordKind::Time | RecordKind::Publisher | RecordKind::Clock => {}
+                RecordKind::Time | RecordKind::Publisher | RecordKind::Clock | RecordKind::History => {}
                 // The copy's consumer asks again.
                 RecordKind::Confirmed => {}
             }

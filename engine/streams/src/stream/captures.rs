@@ -51,6 +51,7 @@ impl<B: BlockStorage> Stream<B> {
         with_consumers: bool,
     ) -> Result<CaptureDraft, ApiError> {
         self.stall().map_or(Ok(()), Err)?;
+        self.check_complete()?;
         Ok(CaptureDraft {
             id,
             request: InfoRequest { subjects_filter, ..InfoRequest::default() },
@@ -89,6 +90,7 @@ impl<B: BlockStorage> Stream<B> {
             view: std::mem::take(&mut draft.details).into_view(&draft.request, self.state()),
             source_seqs: self.sourcing.views(None, 0).iter().map(|source| source.seq).collect(),
             dead_letters: std::mem::take(&mut draft.letters),
+            history: self.back_up_history(),
         })
     }
 

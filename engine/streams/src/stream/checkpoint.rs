@@ -247,6 +247,7 @@ impl<B: BlockStorage> Stream<B> {
             self.contents.save_format2(&mut pieces);
         }
         self.contents.confirmed.save(self.env.config(), format, pieces.open());
+        self.save_histories(pieces.open());
         self.ingest.dedupe.save(&mut pieces);
         self.contents.consumers_mut().save(format, self.env.clock(), &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
@@ -280,6 +281,7 @@ impl<B: BlockStorage> Stream<B> {
             part("positions of expiry", &|out| expiry.save_age_scan(format, out)),
             StatePart { name: "TTL deadlines", bytes: deadlines.join(0) },
             part("confirmations", &|out| self.contents.confirmed.save(self.env.config(), format, out)),
+            part("histories", &|out| self.save_histories(out)),
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
             StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),
@@ -307,6 +309,7 @@ impl<B: BlockStorage> Stream<B> {
             self.contents.restore_format2(rest)?;
         }
         self.contents.confirmed.restore(self.env.config(), self.env.format(), rest)?;
+        self.restore_histories(rest)?;
         self.ingest.dedupe.restore(rest)?;
         self.contents.restore_consumers(rest, self.env.setup())?;
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;

@@ -137,7 +137,10 @@ impl<B: BlockStorage> Stream<B> {
                 CommandV1::Reset(reset)
             }
             Command::SetState { name, state } => CommandV1::SetState(SetState { name, state }),
-            Command::EndBatch { remove, sources, dead_letters } => {
+            Command::EndBatch { remove, sources, dead_letters, history } => {
+                if let Err(error) = self.propose_history(&history, out) {
+                    return out.responses.push((request_id, Err(error)));
+                }
                 if let Err(error) = self.dead_letters.propose_restored(dead_letters, self.env.format(), out) {
                     return out.responses.push((request_id, Err(error)));
                 }
@@ -161,6 +164,7 @@ impl<B: BlockStorage> Stream<B> {
 
     pub(super) fn apply_command(&mut self, record: CommandRecord, out: &mut Effects) {
         let is_awaited = !self.confirm_early(&record) && record.process_id == self.env.setup().process_id;
+        let completeness = self.check_complete();
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
         if !matches!(record.command, CommandV1::CreateConsumer(_) | CommandV1::SetState(_) | CommandV1::EndBatch(_)) {
             contents.forget_checked();
@@ -185,9 +189,17 @@ impl<B: BlockStorage> Stream<B> {
                     self.dead_letters.outbox_mut().erase(command.seq, contents.consumers_mut(), ctx.is_leader);
                 }
             }),
+            CommandV1::CreateConsumer(command) if completeness.is_err() && command.start.is_none() => {
+                completeness.map(CommandReply::Done)
+            }
             CommandV1::CreateConsumer(command) => {
                 let name = command.name.clone();
                 let reply = command.apply(is_awaited, contents, ctx);
+                contents.offer_journal(Some(&name), ctx);
+                // An early watcher has started in the messages that the mirror has dropped since.
+                if completeness.is_err() {
+                    contents.consumers_mut().start_over(Some(&name));
+                }
                 self.dead_letters.configure_consumer(&name, contents.consumers_mut());
                 reply
             }

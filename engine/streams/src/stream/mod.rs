@@ -12,7 +12,7 @@
 //! - After [`Stream::apply_within`], call [`Stream::continue_applying`] and hold back reads while [`Stream::is_busy`].
 //! - Also call it while [`Stream::is_reading`], and collect [`Stream::take_answer`].
 //! - Call [`Stream::on_loaded`] when a background load ends.
-//! - Pass each entry to [`Stream::record_outcome`] and [`Stream::record_clock`] before proposing it.
+//! - Pass each entry to [`Stream::record_outcome`], [`Stream::record_clock`] and [`Stream::record_epoch`] before proposing it.
 //! - Call [`Stream::begin_replay`] after opening.
 //! - Pass a monotonic time as `now_ns`, stamp entries with the wall clock, and relate the two with [`Stream::set_clock`].
 //! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled or busy stream
@@ -36,6 +36,7 @@ mod consumer_commands;
 mod dispatch;
 mod early_commands;
 mod environment;
+mod history;
 mod info_template;
 mod initial_config;
 mod late_ttls;
@@ -256,5 +257,6 @@ impl<B: BlockStorage> Stream<B> {
         self.publisher.configure(config, &self.env.setup().domain);
         self.sourcing.configure(config);
         self.contents.store_mut().keep_indexes(checkpoint::keeps_indexes(config));
+        self.contents.set_withheld(self.sourcing.is_rebuilding());
     }
 }

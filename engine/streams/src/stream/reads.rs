@@ -124,12 +124,16 @@ impl<B: BlockStorage> Stream<B> {
 
     pub(super) fn message_lookup(&self, request: Result<GetRequest, ApiError>) -> Result<Lookup, ApiError> {
         self.stall().map_or(Ok(()), Err)?;
+        self.check_complete()?;
         Ok(Lookup::Message(request?, MessageSearch::default()))
     }
 
     fn advance_lookup(&mut self, lookup: &mut Lookup, step: Step) -> Result<Result<QueryReply, ApiError>, Unfinished> {
         match lookup {
             Lookup::Info(request, details) => {
+                if let Some(error) = self.check_complete().err().filter(|_| !request.subjects_filter.is_empty()) {
+                    return Ok(Err(error));
+                }
                 self.await_first_message(step)?;
                 details.advance(self.store(), request, step)?;
                 let view = std::mem::take(details).into_view(request, self.state());
@@ -168,6 +172,11 @@ impl<B: BlockStorage> Stream<B> {
         out: &mut Effects,
     ) -> Result<Option<Freshness>, Unreadable> {
         self.stall().map_or(Ok(()), Err)?;
+        if let Some(status) = self.refuse_get(request).filter(|_| !request.reply.is_empty()) {
+            let ctx = self.env.context(out);
+            ctx.out.send(ctx.address(), request.reply, b"", status, b"");
+            return Ok(Some(freshness));
+        }
         self.store().end_disk_wait();
         let (mut progress, step, sent_bytes) = (DirectGet::default(), self.begin_read(), out.outgoing.len());
         match progress.advance((request, freshness), step, self.contents.store_mut(), &mut self.env.context(out)) {

@@ -17,7 +17,7 @@ from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
 from services.jetstream_node.backup.captures import Capture, take_capture
-from services.jetstream_node.backup.consumers import LettersStep, decode_configs, plan_restore
+from services.jetstream_node.backup.consumers import HistoryStep, LettersStep, decode_configs, plan_restore
 from services.jetstream_node.backup.letters import check_letters
 from services.jetstream_node.backup.transfer import BackupTransfers, describe_state
 from services.jetstream_node.meta.entries import RecordBackup
@@ -33,7 +33,7 @@ from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_reserved_destination, is_too_long
-from services.shared.backup.archive import read_entry
+from services.shared.backup.archive import HISTORY_FORMAT_MIN, read_entry
 from services.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS, split_letters
 from services.shared.backup.requests import BackupAccounts
 from services.shared.engine.queries import LetterBackup
@@ -224,6 +224,8 @@ class BackupHandlers:
         await self._restore_letters(request, stream, backup.dead_letters)
         for phase in plan_restore(backup.consumers, configs, config, now=request.now):
             await self._rpc.call_side_by_side(stream.group, (map(messages.RestoreConsumer, steps) for steps in phase))
+        if backup.history and self._meta.machine.store_format >= HISTORY_FORMAT_MIN:
+            await self._rpc.call_leader(stream.group, messages.RestoreConsumer(HistoryStep(backup.history.hex())))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
 
     async def _restore_letters(self, request: Request, stream: Stream, letters: list[LetterBackup]) -> None:

@@ -145,6 +145,7 @@ async def _encode_head(stream: Stream, capture: Capture, *, capture_id: int) -> 
             "state": captured.view.state,
             "sources": {str(index): seq for index, seq in enumerate(captured.source_seqs)},
             "dead_letters": captured.dead_letters,
+            "history": captured.history,
             "capture": capture_id,
         }
         return add_saved_consumers(encode_json(head), saved)

@@ -67,6 +67,8 @@ class ImportHandler:
             behind = [view.index for view in views if view.seq < batch.sources.get(view.index, 0)]
             positions = [SourcePosition(index, batch.sources[index]) for index in behind]
             await self._store.execute(stream.group, EndBatch([], positions))
+        if batch.history:
+            await self._store.execute(stream.group, EndBatch(history=batch.history))
         if batch.was_purged and not loaded.last_seq:
             await self._store.execute(stream.group, Purge())
         return loaded

@@ -23,5 +23,8 @@ async def test_source_keeps_the_heartbeat_that_an_earlier_nats_server_gave_its_c
     stream = Stream(StreamAssignment(account="A", group=1, config=config, created=""))
     requester, account = SimpleNamespace(request_message=request_message), SimpleNamespace(name="A", number=1)
     client = OriginClient(requester, account, stream, config.sources[0], domain="")
-    consumer = await client.open_consumer(SimpleNamespace(seq=0, message_time=0, identity=""), timeout_s=1)
+    progress = SimpleNamespace(
+        seq=0, message_time=0, identity="", error=None, has_history=False, removals="", rebuilds=0
+    )
+    consumer = await client.open_consumer(progress, timeout_s=1)
     assert (asked, consumer.heartbeat_s) == ([10, 1], 1)

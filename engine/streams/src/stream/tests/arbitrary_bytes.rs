@@ -110,7 +110,8 @@ fn command() -> impl Strategy<Value = Value> {
 fn record() -> impl Strategy<Value = Record> {
     use RecordKind::{Ack, Clock, Confirmed, ConsumerProgress, DeadLetter, Publisher, Publishes, Sourced, Time};
     let seq = prop_oneof![1..20_u64, 1..=1_u64 << 62];
-    let kinds = vec![Publishes, Time, Ack, Sourced, Publisher, ConsumerProgress, DeadLetter, Clock, Confirmed];
+    let mut kinds = vec![Publishes, Time, Ack, Sourced, Publisher, ConsumerProgress, DeadLetter, Clock, Confirmed];
+    kinds.extend([RecordKind::History, RecordKind::Origin]);
     prop_oneof![
         3 => parts().prop_map(Record::Publish),
         4 => (0..2_usize, seq, any::<i64>(), bytes(), parts()).prop_map(|(source, seq, time_ns, identity, message)| {

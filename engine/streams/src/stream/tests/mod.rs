@@ -11,6 +11,7 @@ mod dead_letters;
 mod displaced_blocks;
 mod early_commands;
 mod foreign_feedback;
+mod histories;
 mod holds;
 mod key_order;
 mod long_reads;

@@ -1,5 +1,7 @@
 //! The leader's end of a consumer on an origin: gap detection, heartbeats and flow control.
 
+mod notices;
+
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::protocol::oversized::Oversized;
 
@@ -16,6 +18,7 @@ use crate::consumer::asks_for_confirmation;
 use crate::encoding::headers::{find_header, push_number, push_with};
 use crate::entry::{InboundMessage, SUBJECT_BYTES_MAX};
 use crate::store::{BlockStorage, Store};
+use notices::Notices;
 
 /// The sequences of a delivery in the consumer and in the origin.
 #[derive(Debug, Default, Clone, Copy)]
@@ -29,6 +32,7 @@ struct Position {
 pub(super) struct SourceSubscription {
     consumer: AttachSource,
     overlap: Overlap,
+    notices: Box<Notices>,
     /// A gap was reported, so further deliveries are ignored.
     has_gap: bool,
     /// A message at the hop limit was reported.
@@ -96,7 +100,11 @@ impl SourceSubscription {
         }
         let notice = Oversized::parse(message.reply, message.headers);
         let reply = notice.map_or(message.reply, |notice| notice.reply);
-        let Some(metadata) = parse_delivery_metadata(reply) else { return self.receive_status(message, ctx) };
+        let metadata = parse_delivery_metadata(reply);
+        if self.lacks_notice(message, metadata.as_ref(), ctx) {
+            return;
+        }
+        let Some(metadata) = metadata else { return self.receive_status(message, ctx) };
         if let Err(error) = check_delivery(&metadata) {
             return self.fail(&error, ctx.out);
         }
@@ -109,7 +117,7 @@ impl SourceSubscription {
         }
         (self.received, self.pending) = (Position { consumer_seq, seq }, pending);
         match self.overlap.classify(Mark { seq, time_ns }) {
-            Novelty::New => {}
+            Novelty::New => self.on_overlap_ended(ctx.out),
             Novelty::Copied => {
                 self.stored_seq = seq;
                 return;
@@ -168,9 +176,10 @@ impl SourceSubscription {
             if std::str::from_utf8(last).ok().and_then(|last| last.parse().ok()) != Some(self.received.consumer_seq) {
                 return self.report_gap(ctx.out);
             }
-            if self.received.consumer_seq == 0 {
+            if self.received.seq == 0 {
                 (self.error, self.pending) = (None, 0); // the origin no longer has the rejected message
             }
+            self.on_heartbeat(ctx.out);
         }
         if is_flow_control_subject(reply) && self.flow_control.as_ref().is_none_or(|(open, _)| open != reply) {
             self.flow_control = Some((reply.to_vec(), self.received));
@@ -185,6 +194,7 @@ impl SourceSubscription {
         }
         self.respond_to_flow_control(ctx);
         self.confirm_part(ctx);
+        self.ask_for_room(ctx);
     }
 
     /// Tells an origin that asks for confirmations how far a full stream has got. The request stays open.
@@ -287,7 +297,7 @@ impl SourceSubscription {
     }
 
     /// Reports a gap, so that the control plane recreates the consumer after the last stored message.
-    fn report_gap(&mut self, out: &mut Effects) {
+    pub(super) fn report_gap(&mut self, out: &mut Effects) {
         if !std::mem::replace(&mut self.has_gap, true) {
             out.events.push(Notification { source: self.consumer.link, ..NotificationKind::Gap.bare() });
         }

@@ -1,0 +1,121 @@
+//! The status messages with which an origin tells a copy about its history.
+//!
+//! A notice has no reply subject, so no stored message can pass for one. It takes a consumer sequence like a delivery, so
+//! a copy that misses one finds a gap. The payload is that sequence and the fields, as varints.
+
+use super::Lineage;
+use crate::encoding::binary::{push_varint, read_varint, Reader};
+use crate::entry::InboundMessage;
+use crate::store::{SeqSet, SEQUENCE_MAX};
+
+const HISTORY_HEADERS: &[u8] = b"NATS/1.0 100 History\r\n\r\n";
+const REMOVALS_HEADERS: &[u8] = b"NATS/1.0 100 Removals\r\n\r\n";
+/// The ranges in one notice, which then has a few hundred bytes and passes any link.
+pub(crate) const REMOVED_RANGES_MAX: usize = 128;
+
+/// Precedes a consumer's first delivery, and the first one of each later epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HistoryNotice {
+    pub(crate) lineage: Lineage,
+    /// The messages that the consumer has yet to deliver.
+    pub(crate) pending: u64,
+    /// Set if the origin reports its removals: those after this count.
+    pub(crate) reports_after: Option<u64>,
+}
+
+/// A part of a report of the sequences that hold no message for the consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RemovalNotice {
+    /// The report has the removals after the first of these counts, and up to the second.
+    pub(crate) after: u64,
+    pub(crate) until: u64,
+    pub(crate) is_last: bool,
+    /// The consumer has delivered every message.
+    pub(crate) is_current: bool,
+    pub(crate) seqs: SeqSet,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Notice {
+    History(HistoryNotice),
+    Removals(RemovalNotice),
+}
+
+impl Notice {
+    /// Returns the header block and the payload.
+    pub(crate) fn encode(&self, consumer_seq: u64) -> (&'static [u8], Vec<u8>) {
+        let mut payload = Vec::new();
+        push_varint(&mut payload, consumer_seq);
+        match self {
+            Self::History(notice) => {
+                notice.write(&mut payload);
+                (HISTORY_HEADERS, payload)
+            }
+            Self::Removals(notice) => {
+                notice.write(&mut payload);
+                (REMOVALS_HEADERS, payload)
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_in(message: &InboundMessage<'_>) -> bool {
+        message.reply.is_empty() && matches!(message.headers, HISTORY_HEADERS | REMOVALS_HEADERS)
+    }
+
+    /// Returns a notice with its consumer sequence, or `None` if no stream can have sent it.
+    pub(crate) fn parse(message: &InboundMessage<'_>) -> Option<(u64, Self)> {
+        let rest = &mut Reader(message.payload);
+        let consumer_seq = read_number(rest)?;
+        let notice = match message.headers {
+            HISTORY_HEADERS => Self::History(HistoryNotice::read(rest)?),
+            _ => Self::Removals(RemovalNotice::read(rest)?),
+        };
+        Some((consumer_seq, notice))
+    }
+}
+
+impl HistoryNotice {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.lineage.write(out);
+        push_varint(out, self.pending);
+        push_varint(out, self.reports_after.map_or(0, |count| count + 1));
+    }
+
+    pub(crate) fn read(rest: &mut Reader<'_>) -> Option<Self> {
+        let (lineage, pending) = (Lineage::read(rest)?, read_number(rest)?);
+        Some(Self { lineage, pending, reports_after: read_number(rest)?.checked_sub(1) })
+    }
+}
+
+impl RemovalNotice {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        let ranges = self.seqs.ranges().count() as u64;
+        for number in [self.after, self.until, self.is_last.into(), self.is_current.into(), ranges] {
+            push_varint(out, number);
+        }
+        let mut previous = 0;
+        for range in self.seqs.ranges() {
+            push_varint(out, range.start() - previous);
+            push_varint(out, range.end() - range.start());
+            previous = *range.end();
+        }
+    }
+
+    pub(crate) fn read(rest: &mut Reader<'_>) -> Option<Self> {
+        let (after, until) = (read_number(rest)?, read_number(rest)?);
+        let (is_last, is_current) = (read_number(rest)? == 1, read_number(rest)? == 1);
+        let ranges = read_number(rest).filter(|&count| count <= REMOVED_RANGES_MAX as u64)?;
+        let (mut seqs, mut previous) = (SeqSet::default(), 0);
+        for _ in 0..ranges {
+            let first = previous + read_number(rest)?;
+            previous = Some(first + read_number(rest)?).filter(|&last| last <= SEQUENCE_MAX)?;
+            seqs.insert_range(first..=previous);
+        }
+        Some(Self { after, until, is_last, is_current, seqs })
+    }
+}
+
+fn read_number(rest: &mut Reader<'_>) -> Option<u64> {
+    read_varint(&mut rest.0).filter(|&number| number <= SEQUENCE_MAX)
+}

@@ -1,0 +1,93 @@
+//! The two ends of a mirrored bucket: the origin records its removals, and the mirror follows them.
+
+use super::Contents;
+use crate::api::{Retention, StreamContext};
+use crate::consumer::Marker;
+use crate::formats::Rule;
+use crate::history::is_bucket;
+use crate::store::{BlockStorage, SeqSet, Step, Unfinished, MESSAGE_WORK};
+
+impl<B: BlockStorage> Contents<B> {
+    /// Begins the journal if the consumer with this name, or else any, asks for the removals of a bucket.
+    pub(crate) fn offer_journal(&mut self, name: Option<&str>, ctx: &StreamContext<'_>) {
+        let is_possible = is_bucket(&ctx.config.name) && ctx.config.retention == Retention::Limits;
+        if !is_possible || !ctx.format.has(Rule::HISTORIES) || self.history.journal().is_some() {
+            return;
+        }
+        let is_asked = match name {
+            Some(name) => self.consumers.find(name).is_some_and(|consumer| consumer.config.asks_for_removals()),
+            None => self.consumers.iter_after("").any(|consumer| consumer.config.asks_for_removals()),
+        };
+        if is_asked {
+            self.history.begin_journal();
+        }
+    }
+
+    /// Call when the oldest messages have been removed without `notify_removed`.
+    pub(super) fn notify_oldest_removed(&mut self) {
+        if self.history.journal().is_some() {
+            self.history.on_oldest_removed();
+            self.consumers.note_oldest_removed();
+        }
+    }
+
+    /// Removes the messages that the origin no longer has. After an error, another call continues.
+    pub(crate) fn follow_removals(
+        &mut self,
+        seqs: &SeqSet,
+        step: Step,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
+        for range in seqs.ranges() {
+            let mut from = *range.start();
+            while let Some(seq) = self.store.next_from(from).filter(|seq| seq <= range.end()) {
+                self.store.check_step(step)?;
+                self.store.await_index_of(seq, step)?;
+                self.tell_watchers(seq, step)?;
+                self.delete(seq, ctx);
+                from = seq + 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a marker if the message that is about to be removed is the last one of a watched subject.
+    fn tell_watchers(&mut self, seq: u64, step: Step) -> Result<(), Unfinished> {
+        let subject = self.store.subject_of(seq).and_then(|id| self.store.subject(id));
+        if !subject.is_some_and(|subject| subject.count == 1 && self.consumers.is_watched(subject.name())) {
+            return Ok(());
+        }
+        self.store.await_message(seq, step)?;
+        self.store.add_work(MESSAGE_WORK);
+        if let Some(marker) = self.store.message(seq).ok().flatten().as_ref().and_then(Marker::replacing) {
+            self.consumers.queue_marker(marker);
+        }
+        Ok(())
+    }
+
+    /// Removes all messages, and lets the sequences begin anew. After an error, another call continues.
+    pub(crate) fn start_over(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<(), Unfinished> {
+        let mut all = SeqSet::default();
+        all.insert_range(1..=self.store.totals().last_seq);
+        self.follow_removals(&all, step, ctx)?;
+        self.store.start_over();
+        self.expiry.restart_age_scan();
+        self.recent_deliveries.clear();
+        self.consumers.start_over(None);
+        self.history.start_over();
+        Ok(())
+    }
+
+    /// Returns whether the stream is a mirror that is being rebuilt, and therefore shows its messages to nobody.
+    #[inline]
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.is_withheld
+    }
+
+    #[inline]
+    pub(crate) fn set_withheld(&mut self, is_withheld: bool) {
+        if std::mem::replace(&mut self.is_withheld, is_withheld) && !is_withheld {
+            self.consumers.wake_all();
+        }
+    }
+}

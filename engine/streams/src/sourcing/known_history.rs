@@ -1,0 +1,183 @@
+//! What a copy knows of its origin's history, and the `Origin` records that change that. Replicated from format 13 on.
+
+use std::collections::BTreeMap;
+
+use super::progress::SourceProgress;
+use crate::api::{Effects, StreamContext};
+use crate::encoding::binary::{Reader, Writer};
+use crate::entry::{push_record, RecordKind};
+use crate::history::{HistoryNotice, Kinship, Lineage, Point, RemovalNotice};
+use crate::retention::Contents;
+use crate::store::{BlockStorage, Step, Unfinished};
+
+/// The origin has yet to say where a rebuilt mirror is complete.
+const OPEN: u64 = u64::MAX;
+
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub(super) struct KnownHistory {
+    /// The count of removals at its end is the highest that may have had an effect on the copy.
+    pub(super) lineage: Option<Lineage>,
+    /// The mirror has followed the origin's removals up to this count; 0 if that is unknown.
+    pub(super) followed: u64,
+    /// How often the mirror has started over.
+    pub(super) rebuilds: u64,
+    /// The mirror is being rebuilt until it has this sequence.
+    complete_seq: u64,
+}
+
+impl SourceProgress {
+    pub(super) fn is_rebuilding(&self) -> bool {
+        self.seq < self.history.complete_seq
+    }
+
+    /// Returns `None` if the copy knows no history. Lost removals matter only to a mirror that `converges`.
+    pub(super) fn compare(&self, origin: &Lineage, converges: bool) -> Option<Kinship> {
+        let own = self.history.lineage.as_ref()?;
+        // A mirror skips to its start position, which may be beyond the origin's end.
+        let seq = if self.last_mark().is_some() { self.seq } else { self.seq.min(own.end.seq) };
+        Some(own.compare(Point { seq, removals: if converges { own.end.removals } else { 0 } }, origin))
+    }
+}
+
+/// The body of an `Origin` record, after the origin's key.
+#[derive(Debug)]
+pub(super) enum Change<'a> {
+    /// The following messages are from this history, of the stream with this identity.
+    Adopt(&'a [u8], HistoryNotice),
+    /// The lineage cannot be compared with the origin's, so timestamps must tell where to continue.
+    Forget,
+    /// The mirror drops all its messages, and copies this history.
+    Rebuild(HistoryNotice),
+    /// The origin has sent the notice after the message with this sequence.
+    Remove(u64, RemovalNotice),
+}
+
+const ADOPT: u8 = 1;
+const FORGET: u8 = 2;
+const REBUILD: u8 = 3;
+const REMOVE: u8 = 4;
+
+impl<'a> Change<'a> {
+    pub(super) fn propose(&self, key: u64, out: &mut Effects) {
+        push_record(&mut out.propose, RecordKind::Origin, |body| {
+            Writer(body).u64(key);
+            match self {
+                Self::Adopt(identity, notice) => {
+                    Writer(body).u8(ADOPT);
+                    Writer(body).string(identity);
+                    notice.write(body);
+                }
+                Self::Forget => Writer(body).u8(FORGET),
+                Self::Rebuild(notice) => {
+                    Writer(body).u8(REBUILD);
+                    notice.write(body);
+                }
+                Self::Remove(seq, notice) => {
+                    Writer(body).u8(REMOVE);
+                    Writer(body).u64(*seq);
+                    notice.write(body);
+                }
+            }
+        });
+    }
+
+    pub(super) fn read(rest: &mut Reader<'a>) -> Option<Self> {
+        match rest.u8()? {
+            ADOPT => Some(Self::Adopt(rest.string()?, HistoryNotice::read(rest)?)),
+            FORGET => Some(Self::Forget),
+            REBUILD => Some(Self::Rebuild(HistoryNotice::read(rest)?)),
+            REMOVE => Some(Self::Remove(rest.u64()?, RemovalNotice::read(rest)?)),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the leader's consumer can go on. After an error, another call continues.
+    pub(super) fn apply(
+        self,
+        progress: &mut SourceProgress,
+        contents: &mut Contents<impl BlockStorage>,
+        step: Step,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<bool, Unfinished> {
+        match self {
+            Self::Adopt(identity, notice) => Ok(adopt(progress, identity, notice, contents.store().totals().messages)),
+            Self::Forget => {
+                progress.history = KnownHistory { rebuilds: progress.history.rebuilds, ..KnownHistory::default() };
+                Ok(false)
+            }
+            Self::Rebuild(notice) => {
+                contents.start_over(step, ctx)?;
+                let (lineage, rebuilds) = (Some(notice.lineage), progress.history.rebuilds + 1);
+                *progress = SourceProgress::default();
+                progress.history = KnownHistory { lineage, followed: 0, rebuilds, complete_seq: OPEN };
+                Ok(false)
+            }
+            Self::Remove(seq, notice) => {
+                contents.follow_removals(&notice.seqs, step, ctx)?;
+                Ok(note_removals(progress, seq, &notice))
+            }
+        }
+    }
+}
+
+/// Returns false, and changes nothing, if messages of another history were still on their way through the log.
+fn adopt(progress: &mut SourceProgress, identity: &[u8], notice: HistoryNotice, messages: u64) -> bool {
+    if !progress.identity.is_empty() && progress.identity != identity {
+        *progress = SourceProgress::default();
+        progress.identity = identity.to_vec();
+    }
+    let kinship = progress.compare(&notice.lineage, notice.reports_after.is_some());
+    if kinship.is_some_and(|kinship| kinship != Kinship::Continues) {
+        return false;
+    }
+    let history = &mut progress.history;
+    history.lineage = Some(notice.lineage);
+    match notice.reports_after {
+        Some(count) if messages == 0 => history.followed = count,
+        Some(_) => {}
+        None => (history.followed, history.complete_seq) = (0, 0),
+    }
+    true
+}
+
+/// Returns false if the report has left out removals that the mirror has not followed.
+fn note_removals(progress: &mut SourceProgress, seq: u64, notice: &RemovalNotice) -> bool {
+    let is_rebuilding = progress.is_rebuilding();
+    let history = &mut progress.history;
+    if let Some(lineage) = &mut history.lineage {
+        lineage.end.removals = lineage.end.removals.max(notice.until);
+    }
+    let is_next = notice.after <= history.followed;
+    if notice.is_last && is_next {
+        history.followed = notice.until;
+        if is_rebuilding && notice.is_current {
+            history.complete_seq = seq;
+        }
+    }
+    is_next || !notice.is_last
+}
+
+/// Appends the histories of all sources to a checkpoint.
+pub(super) fn save(all: &BTreeMap<u64, SourceProgress>, out: &mut Vec<u8>) {
+    let known = || all.iter().filter(|(_, progress)| progress.history != KnownHistory::default());
+    Writer(out).u32(known().count() as u32);
+    for (&key, progress) in known() {
+        let KnownHistory { lineage, followed, rebuilds, complete_seq } = &progress.history;
+        for number in [key, *followed, *rebuilds, *complete_seq] {
+            Writer(out).u64(number);
+        }
+        Writer(out).u8(lineage.is_some().into());
+        if let Some(lineage) = lineage {
+            lineage.write(out);
+        }
+    }
+}
+
+pub(super) fn restore(all: &mut BTreeMap<u64, SourceProgress>, rest: &mut Reader<'_>) -> Option<()> {
+    for _ in 0..rest.u32()? {
+        let (key, followed, rebuilds, complete_seq) = (rest.u64()?, rest.u64()?, rest.u64()?, rest.u64()?);
+        let lineage = if rest.u8()? == 1 { Some(Lineage::read_stored(rest)?) } else { None };
+        all.entry(key).or_default().history = KnownHistory { lineage, followed, rebuilds, complete_seq };
+    }
+    Some(())
+}

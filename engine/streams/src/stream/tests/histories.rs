@@ -1,0 +1,128 @@
+//! An origin and its copy, connected by the deliveries of one consumer.
+
+use serde_json::{json, Value};
+
+use super::{config, setup, Harness, SECOND};
+use crate::entry::{EntryBuilder, InboundMessage};
+use crate::formats::Format;
+use crate::history::{Notice, RemovalNotice};
+use crate::stream::{decode_messages, InboundKind, Stream};
+
+fn bucket() -> Harness {
+    let mut origin = Harness::new(json!({"name": "KV_a", "max_msgs_per_subject": 1}));
+    let mut entry = EntryBuilder::new(origin.now_ns);
+    origin.stream.record_epoch(&mut entry, Format::NEWEST);
+    origin.commit(entry);
+    origin
+}
+
+fn copy_with(settings: Value) -> Harness {
+    let mut copy = Harness::new(settings);
+    copy.commit(EntryBuilder::new(copy.now_ns));
+    copy
+}
+
+fn mirror() -> Harness {
+    copy_with(json!({"subjects": [], "mirror": {"name": "KV_a"}, "max_msgs_per_subject": 1}))
+}
+
+/// Replaces the copy's consumer, as the control plane would.
+fn connect(origin: &mut Harness, copy: &mut Harness, filter: &str) {
+    let view = copy.query(json!({"sources": {}}))[0].take();
+    let config = json!({
+        "deliver_subject": "to", "direct": true, "filter_subject": filter, "deliver_policy": "by_start_sequence",
+        "opt_start_seq": view["seq"].as_u64().unwrap() + 1,
+        "metadata": {"_nats.fleet.history": "1", "_nats.fleet.removals": view["removals"]},
+    });
+    let _missing = origin.command(json!({"delete_consumer": {"name": "c"}}));
+    origin.sent();
+    let watch = origin.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap()["watch"].take();
+    let attach = json!({"key": view["key"], "deliver": "to", "rebuilds": view["rebuilds"]});
+    copy.command(json!({"attach_source": attach})).unwrap();
+    let interest = [&watch.as_u64().unwrap().to_le_bytes()[..], &[1]].concat();
+    origin.inject(InboundKind::Interest, "", "", &interest);
+}
+
+/// Passes on what the origin sends within a second, and returns the removal notices.
+fn carry(origin: &mut Harness, copy: &mut Harness) -> Vec<RemovalNotice> {
+    origin.run();
+    origin.advance(SECOND);
+    let (sent, mut notices) = (std::mem::take(&mut origin.out.outgoing), Vec::new());
+    for sent in decode_messages(&sent).filter(|sent| sent.subject == b"to") {
+        let (subject, reply, headers, payload) = (sent.subject, sent.reply, sent.headers, sent.payload);
+        let message = InboundMessage { tag: 0, subject, reply, headers, payload };
+        if let Some((_, Notice::Removals(notice))) = Notice::parse(&message).filter(|_| Notice::is_in(&message)) {
+            notices.push(notice);
+        }
+        copy.stream.handle_inbound(InboundKind::Sourced, message, copy.now_ns, &mut copy.out);
+        copy.run();
+    }
+    notices
+}
+
+fn delete(origin: &mut Harness, seq: u64) {
+    origin.command(json!({"delete_message": {"seq": seq, "no_erase": true}})).unwrap();
+}
+
+#[test]
+fn mirror_converges_whether_or_not_the_journal_reaches_back() {
+    for removed in [3, 450] {
+        let (mut origin, mut copy) = (bucket(), mirror());
+        (1..=1000).for_each(|key| _ = origin.publish(&format!("a.{key}"), "x"));
+        connect(&mut origin, &mut copy, "");
+        carry(&mut origin, &mut copy);
+        (1..=removed).for_each(|number| delete(&mut origin, 2 * number));
+        connect(&mut origin, &mut copy, "");
+        carry(&mut origin, &mut copy);
+        assert_eq!((copy.stream.messages(), copy.seqs()), (1000 - removed, origin.seqs()));
+        assert!(copy.events().is_empty());
+        for mut harness in [origin, copy] {
+            harness.stream.checkpoint().unwrap();
+            let state = harness.stream.replicated_state();
+            let (mut reopened, _) = Stream::open(setup(), config(json!({})), harness.stream.into_blocks()).unwrap();
+            assert_eq!(reopened.replicated_state(), state);
+        }
+    }
+}
+
+#[test]
+fn removals_outside_the_filter_are_not_reported() {
+    let (mut origin, mut copy) = (bucket(), mirror());
+    for subject in ["a.own.1", "a.other.1", "a.own.2", "a.other.2"] {
+        origin.publish(subject, "x");
+    }
+    connect(&mut origin, &mut copy, "a.own.>");
+    carry(&mut origin, &mut copy);
+    delete(&mut origin, 2);
+    assert_eq!(carry(&mut origin, &mut copy), []);
+    delete(&mut origin, 3);
+    delete(&mut origin, 4);
+    connect(&mut origin, &mut copy, "a.own.>");
+    let [notice] = &carry(&mut origin, &mut copy)[..] else { panic!("one notice is enough") };
+    assert_eq!((notice.seqs.iter().collect::<Vec<_>>(), copy.seqs()), (vec![3], vec![1]));
+}
+
+#[test]
+fn origin_can_remove_nothing_from_a_source_or_from_the_mirror_of_a_stream() {
+    for settings in [json!({"sources": [{"name": "KV_a"}]}), json!({"subjects": [], "mirror": {"name": "O"}})] {
+        let (mut origin, mut copy) = (bucket(), copy_with(settings));
+        origin.publish("a.1", "x");
+        connect(&mut origin, &mut copy, "");
+        carry(&mut origin, &mut copy);
+        delete(&mut origin, 1);
+        assert_eq!((carry(&mut origin, &mut copy).len(), copy.seqs()), (1, vec![1]));
+    }
+}
+
+#[test]
+fn malformed_notice_stops_the_copy_and_changes_nothing() {
+    let (mut origin, mut copy) = (bucket(), mirror());
+    origin.publish("a.1", "x");
+    connect(&mut origin, &mut copy, "");
+    carry(&mut origin, &mut copy);
+    let headers = b"NATS/1.0 100 Removals\r\n\r\n";
+    let message = InboundMessage { subject: b"to", headers, payload: &[0xff; 40], ..InboundMessage::default() };
+    copy.stream.handle_inbound(InboundKind::Sourced, message, copy.now_ns, &mut copy.out);
+    let error = copy.query(json!({"sources": {}}))[0]["error"]["description"].take();
+    assert_eq!((error, copy.seqs()), (json!("the origin has sent an invalid notice"), vec![1]));
+}
