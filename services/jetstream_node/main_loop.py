@@ -57,11 +57,12 @@ from services.shared.process.control import (
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
 from services.shared.process.stall_detector import StallDetector, StepCount
+from services.shared.process.usage_reports import report_usage
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.role_link.info import is_link
 from services.shared.system.server_info import server_info
 from services.shared.telemetry.boundary import report_internal_error
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP
+from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP, ROLE_USAGE
 
 if TYPE_CHECKING:
     from services.jetstream_node.declarations.applier import DeclarationApplier
@@ -142,6 +143,9 @@ class JetStreamService:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run_events, nursery, name="events")
                 self._start_stall_detector(nursery)
+                if self._plan.is_separate:
+                    publish = partial(self._core.publisher.broadcast, ROLE_USAGE)
+                    nursery.start_soon(report_usage, JETSTREAM_ROLE, self._plan.node_pid, publish, trio.sleep)
                 nursery.start_soon(self._core.disk_stalls.run)
                 self._start_clustering(nursery)
                 self._start_loading_accounts(nursery)

@@ -35,6 +35,7 @@ from services.jetstream_node.api.serving.terms import RequestTerms
 from services.jetstream_node.backup.aborted_restores import RestoreWatch
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.cluster.account_loading import AccountLoading
+from services.jetstream_node.cluster.api_counts import ApiCountExchange
 from services.jetstream_node.cluster.info import ClusterContext
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
@@ -191,9 +192,6 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         on_format=rotation.on_format,
         on_purges=registry.set_purges,
     )
-    usage = UsageExchange(
-        store, meta.machine, registry, publisher, node_id=file.node_id, account_id_of=resources.numbers.number
-    )
     requester = Requester(store, publish=resources.engine.publish, use_scopes=options.feature_flags.js_api_reply_v2)
     interest = InterestWatches(store)
     surveyor = Surveyor(store, resources.engine, registry, settings, log)
@@ -226,6 +224,16 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     )
     nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
     reads = EngineReads(worker, accounts, leaders, nodes, settings)
+    api_counts = ApiCountExchange(registry, publisher, node_id=file.node_id, collect_counts=reads.collect_counts)
+    usage = UsageExchange(
+        store,
+        meta.machine,
+        registry,
+        publisher,
+        api_counts,
+        node_id=file.node_id,
+        account_id_of=resources.numbers.number,
+    )
     claims = Claims(worker, interest, registry, leaders, nodes, meta.machine, log, system=publisher.system)
     transfers = LeaderTransfers(store, leaders, claims, lifecycle)
     swaps = Swaps(store, leaders, claims, lifecycle, hold_output=wakeups.hold)

@@ -36,10 +36,11 @@ from services.shared.process.control import (
     create_logger,
 )
 from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
+from services.shared.process.usage_reports import report_usage
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import TRACES
+from services.shared.wire.internal_subjects import ROLE_USAGE, TRACES
 
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
@@ -178,6 +179,9 @@ async def _serve(
         channel.send(Ready())
     if plan.is_separate or MONITORING_LISTENER in apps or otlp is not None:
         tasks.append(asyncio.create_task(router.keep_connected()))
+    if plan.is_separate:
+        publish = partial(router.link.publish_if_connected, ROLE_USAGE)
+        tasks.append(asyncio.create_task(report_usage(plan.role, plan.node_pid, publish, asyncio.sleep)))
     on_reload = partial(_apply_reload, servers.get(MONITORING_LISTENER), console, log)
     tasks.append(asyncio.create_task(serve_control(channel, on_reload)))
     done, _ = await asyncio.wait(tasks + exports, return_when=asyncio.FIRST_COMPLETED)

@@ -41,12 +41,13 @@ from services.shared.process.control import (
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_ROLE, RolePlan
 from services.shared.process.stall_detector import StallDetector
+from services.shared.process.usage_reports import report_usage
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.client_protocol import Message
-from services.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS
+from services.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS, ROLE_USAGE
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
@@ -89,6 +90,7 @@ class Resolver:
         self._dialer = LinkDialer(plan, log)
         self._link = RouterLink(self._dialer, subjects, on_connect=self._on_link_connected)
         log.on_internal_error = lambda: self._link.publish(INTERNAL_ERRORS, RESOLVER_ROLE.encode())
+        self._separate_pid = plan.node_pid if plan.is_separate else None
         self._relay = self._make_relay() if plan.is_separate else None
         self._peer_lookups = PeerLookups(self._inbox, self._link.publish)
         self._url_lookups = UrlLookups(operators.url, operators.url_tls) if operators.url else None
@@ -151,6 +153,10 @@ class Resolver:
         self._seq += 1
         return self._info.to_block(seq=self._seq, now_ns=time.time_ns())
 
+    def _publish_usage(self, report: bytes) -> None:
+        if self._link.is_connected:
+            self._link.publish(ROLE_USAGE, report)
+
     async def serve(self) -> int:
         """Run until the supervisor sends a stop command or exits. Return the exit code."""
         try:
@@ -169,6 +175,8 @@ class Resolver:
             nursery.start_soon(self._link.run, self._on_messages)
             if self._relay is not None:
                 nursery.start_soon(self._relay.run)
+            if self._separate_pid is not None:
+                nursery.start_soon(report_usage, RESOLVER_ROLE, self._separate_pid, self._publish_usage, trio.sleep)
             if self._account_server is not None:
                 nursery.start_soon(self._account_server.serve)
             directory = self._options.operators.directory

@@ -144,6 +144,7 @@ class Router:
         self._system: SystemService = SystemService(plan, core, topology, nursery, request_reload=self._request_reload)
         self._ocsp: OcspService = OcspService(
             nursery,
+            engine,
             is_first_router=plan.router_number == 1,
             publish=self._system.events.publish_advisory,
             fail=self._fail,

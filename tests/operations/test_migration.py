@@ -199,6 +199,31 @@ async def test_stream_does_not_move_without_the_work_queue_that_it_empties(pair)
     await migrate.run("--stream=ALL", "--stream=JOBS", "--copy-only")
 
 
+async def test_stream_does_not_move_while_it_may_empty_a_work_queue_of_another_account(originals, fleet, tmp_path):
+    accounts = """accounts {
+      a { jetstream: enabled, users: [{user: a, password: a}], exports: [{service: "$JS.API.>"}] }
+      b { jetstream: enabled, users: [{user: b, password: b}]
+          imports: [{service: {account: a, subject: "$JS.API.>"}, to: "A.API.>"}] }
+    }
+    """
+    for servers in (originals, fleet):
+        servers.start("n1", accounts + servers.jetstream("n1"))
+    async with jetstream_client(originals["n1"], "a") as owner, jetstream_client(originals["n1"], "b") as reader:
+        await owner.create_stream("JOBS", retention="workqueue")
+        await owner.create_stream("LOG")
+        for name, origin, api in (("ALL", "JOBS", "A.API"), ("COPY", "LOG", "A.API"), ("FAR", "LOG", "$JS.away.API")):
+            await reader.create_stream(name, sources=[{"name": origin, "external": {"api": api}}])
+    flags = ["migrate", "--from", url(originals["n1"]), "--to", url(fleet["n1"]), "--copy-only"]
+    migrate = Tool(find_natsfleet(), home=tmp_path, base_args=flags)
+    logins = {name: {side: {"user": name, "password": name} for side in ("from", "to")} for name in "ab"}
+    (tmp_path / "both.json").write_text(json.dumps(logins))
+    (tmp_path / "b.json").write_text(json.dumps({"b": logins["b"]}))
+    refusal = await migrate.run("--accounts=b.json", "--assume-no-work-queue", fails=True)
+    assert "the work queue JOBS behind A.API" in refusal.text
+    assert "request $JS.away.API.STREAM.INFO.LOG" in (await migrate.run("--accounts=both.json", fails=True)).text
+    await migrate.run("--accounts=both.json", "--assume-no-work-queue")
+
+
 async def test_interest_stream_keeps_a_message_that_reached_max_deliver(pair):
     old, new, migrate = pair
     await old.create_stream("I", subjects=["i"], retention="interest")

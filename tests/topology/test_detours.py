@@ -51,11 +51,14 @@ TARGETS = (
 )
 
 
-def users(api=API):
+def users(api=API, *, is_remote=False):
     """One user for each permission, named by its index, and `admin`."""
     listed = ["{ user: admin, password: admin }"]
     for number, permission in enumerate(PERMISSIONS):
-        publish = json.dumps([permission.replace(API, api), "canary.>"])
+        granted = [permission]
+        if is_remote and permission == f"{API}.STREAM.CREATE.*":
+            granted.append(CREATE_CONSUMER)  # Its server cannot see that the origin of a mirror is no work queue.
+        publish = json.dumps([*(each.replace(API, api) for each in granted), "canary.>"])
         listed.append(f"{{ user: USER{number}, password: USER{number}, permissions {{ publish: {publish} }} }}")
     return ", ".join(listed)
 
@@ -108,7 +111,7 @@ def servers(tmp_path_factory):
                 config += "fleet { routers: 2 }\n"
             fleet.start(name, config + ACCOUNTS + fleet.jetstream(name, "domain: hub"))
         remote = f'{{ url: "nats://link:link@{leaf_address}", account: APP }}'
-        accounts = f"accounts {{ APP {{ users: [{users(HUB_API).replace('USER', 'app')}] }} }}\n"
+        accounts = f"accounts {{ APP {{ users: [{users(HUB_API, is_remote=True).replace('USER', 'app')}] }} }}\n"
         fleet.start("leaf", f"{accounts}leafnodes {{ remotes: [{remote}] }}\nfleet {{ routers: 2 }}")
         yield {name: fleet[name] for name in fleet.servers}
 

@@ -184,6 +184,11 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.remove_remote_interest(cid, account.as_bytes()));
     }
 
+    /// Sets whether a route of the pool carries a pinned account.
+    fn set_pooled_pin(&self, cid: u64, account: u32, is_pooled: bool) {
+        self.submit(move |engine, _| engine.set_pooled_pin(cid, account, is_pooled));
+    }
+
     /// Sets the prefixes of gateway INFO commands and gateway reply subjects.
     fn set_gateway_identity(&self, info: Vec<u8>, reply_prefix: Vec<u8>) {
         self.submit(move |engine, _| engine.set_gateway_identity(&info, &reply_prefix));

@@ -179,6 +179,13 @@ impl StreamWorker {
         self.submit(py, move |engine, _| engine.watch_interest(account, subject.as_bytes(), non_empty(&queue), watch));
     }
 
+    /// Like `watch_interest`, but a subject that a stream stores has no interest.
+    fn watch_confined_interest(&self, py: Python<'_>, account: u32, subject: String, queue: String, watch: u64) {
+        self.submit(py, move |engine, _| {
+            engine.watch_confined_interest(account, subject.as_bytes(), non_empty(&queue), watch)
+        });
+    }
+
     /// Sets whether a stream that has subscribed to its subjects answers the publishes that do not fit into its queue.
     #[pyo3(signature = (group, *, sends_acks))]
     fn set_stream_acks(&self, py: Python<'_>, group: u32, sends_acks: bool) {

@@ -179,7 +179,7 @@ fn dialect(index: usize) -> Option<Dialect> {
     match PEERS[index].0 {
         ConnKind::Route if index == PINNED_ROUTE => Some(Dialect::PinnedRoute),
         ConnKind::Route => Some(Dialect::Route),
-        ConnKind::GatewayIn | ConnKind::GatewayOut => Some(Dialect::Gateway),
+        ConnKind::GatewayIn | ConnKind::GatewayOut => Some(Dialect::GatewayWithOrigins),
         ConnKind::LeafSpoke | ConnKind::LeafHub => Some(Dialect::Leaf),
         ConnKind::JetStream => Some(Dialect::RoleLink),
         _ => None,
@@ -337,7 +337,7 @@ impl Server {
                 self.flush(&input);
             }
         }
-        if matches!(dialect(index), Some(Dialect::Route | Dialect::Gateway)) {
+        if matches!(dialect(index), Some(Dialect::Route | Dialect::GatewayWithOrigins)) {
             self.is_bystander_addressed |= input.windows(UNRELATED_NAME.len()).any(|name| name == UNRELATED_NAME);
         }
         self.peers[index].input = input;

@@ -16,6 +16,7 @@ import msgspec
 import trio
 from msgspec import Meta, Struct
 
+from services.jetstream_node.cluster.api_counts import ApiCountExchange, ApiReport
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Registry
@@ -58,6 +59,7 @@ class UsageExchange:
         machine: MetaStateMachine,
         registry: Registry,
         publisher: Publisher,
+        api_counts: ApiCountExchange,
         *,
         node_id: int,
         account_id_of: Callable[[str], int],
@@ -66,6 +68,7 @@ class UsageExchange:
         self._machine = machine
         self._registry = registry
         self._publisher = publisher
+        self._api_counts = api_counts
         self._node_id = node_id
         self._account_id_of = account_id_of
         self._seq = 0
@@ -79,6 +82,7 @@ class UsageExchange:
         self._send(_Resend())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._repeat)
+            nursery.start_soon(self._api_counts.run)
             while True:
                 changes = await self._store.operate(AwaitUsage())
                 sizes = {group: size for group, size in changes.items() if size is not None}
@@ -125,12 +129,15 @@ class UsageExchange:
     def on_message(self, event: Delivery) -> None:
         """Handle the report or request in a delivery."""
         try:
-            message = decode_json(event.payload, _Report | _Resend)
+            message = decode_json(event.payload, _Report | _Resend | ApiReport)
         except ValueError:
             return  # a message of a later build
         match message:
             case _Resend(node) if node in (0, self._node_id):
                 self._resend.set()
+                self._api_counts.repeat()
+            case ApiReport():
+                self._api_counts.on_report(message)
             case _Report() if message.node != self._node_id:
                 self._on_report(message)
 

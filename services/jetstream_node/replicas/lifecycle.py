@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+from services.jetstream_node.consumers.confinement import is_confined
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode_consumer_config
@@ -331,7 +332,8 @@ class StreamLifecycle:
     def _watch(self, account: Account, consumer: Consumer) -> None:
         config = consumer.config
         if consumer.watch and config.deliver_subject:
-            self._store.watch(account.number, config.deliver_subject, config.deliver_group, consumer.watch)
+            watch = self._store.watch_confined if is_confined(config) else self._store.watch
+            watch(account.number, config.deliver_subject, config.deliver_group, consumer.watch)
 
     def _unwatch(self, consumer: Consumer) -> None:
         if consumer.watch:

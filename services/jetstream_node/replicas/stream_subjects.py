@@ -71,18 +71,15 @@ class StreamSubjects:
         else:
             account, stream = registered
             is_silent = stream.config.no_ack or is_staged(stream.config)
-            is_work_queue = stream.config.retention == "workqueue"
             queue = stream_subject_queue(
                 stream=stream.name,
                 account=account.name,
                 acking_group=None if is_silent else group,
+                subjects=len(stream.config.subjects),
                 allows_rollups=stream.config.allow_rollup_hdrs,
-                is_work_queue=is_work_queue,
+                is_work_queue=stream.config.retention == "workqueue",
             )
-            subjects = list(stream.config.subjects)
-            if is_work_queue and not subjects:
-                subjects.append(NO_SUBJECTS)
-            for subject in subjects:
+            for subject in stream.config.subjects or [NO_SUBJECTS]:
                 after.append(Subscription(account.number, subject, STREAM_SUBJECT_TAG | group, queue))
             self._announced[group] = (config, after)
         # The worker identifies a subscription without its queue name, which changes with the stream's name and settings.

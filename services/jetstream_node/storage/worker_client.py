@@ -325,6 +325,10 @@ class WorkerClient:
         """Start watching a subject for subscribers."""
         self._worker.watch_interest(account, subject, queue, watch)
 
+    def watch_confined(self, account: int, subject: str, queue: str, watch: int) -> None:
+        """Like `watch`, but a subject that a stream stores has no subscribers."""
+        self._worker.watch_confined_interest(account, subject, queue, watch)
+
     def unwatch(self, watch: int) -> None:
         """Cancel an interest watch."""
         self._worker.unwatch_interest(watch)

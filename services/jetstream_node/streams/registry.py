@@ -10,7 +10,7 @@ from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Raw, Struct
 
@@ -131,6 +131,13 @@ class Stream(Struct, eq=False, gc=False):
         return self.assignment.created
 
 
+class ApiCounts(NamedTuple):
+    """How many of an account's API requests one node has answered, and how many of those with an error."""
+
+    requests: int
+    errors: int
+
+
 class Account:
     """An account and its streams. `limits` is None if JetStream is disabled for the account.
 
@@ -142,6 +149,7 @@ class Account:
         "_names",
         "_pending_subjects",
         "_subjects",
+        "counts_by_peer",
         "errors",
         "expires_s",
         "imported_api",
@@ -184,6 +192,8 @@ class Account:
         self._mirrors: dict[str, set[str]] = {}
         self.requests = 0
         self.errors = 0
+        self.counts_by_peer: dict[int, ApiCounts] = {}
+        """The `requests` and `errors` that the other nodes have reported, by node ID."""
 
     @property
     def has_own_api(self) -> bool:

@@ -101,6 +101,10 @@ class Link:
         except TimeoutError:
             return
 
+    def publish_if_connected(self, subject: str, body: bytes) -> None:
+        if self._writer is not None:
+            self._publish(subject, body, reply="", headers=b"")
+
     def _publish(self, subject: str, body: bytes, *, reply: str, headers: bytes) -> None:
         if self._writer is None:
             raise RouterDisconnectedError("lost the connection to the router")

@@ -22,7 +22,7 @@ from services.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, 
 from services.shared.config.options.cluster import GatewayOptions
 from services.shared.config.options.node import Options
 from services.shared.config.urls import is_ip_address, parse_gateway_url
-from services.shared.engine.handover import Admission, RemoteServer, TimeoutOverrides
+from services.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
@@ -135,6 +135,7 @@ class EngineGatewayTransport:
             timeouts=self._timeouts,
             kind="gateway_out" if connection.outbound else "gateway_in",
             peer_hash=reply_hash(connection.name),
+            origin_support=OriginSupport(on_unsubscribe=info.marks_leafnodes, unclustered=info.marks_leafnodes),
             interest_only=info.interest_only,
             natsfleet=info.throttles,
             claims=info.follows_claims,

@@ -421,6 +421,7 @@ class LeafConnectHandler:
                 peer.cluster.encode(),
                 peer.isolated,
                 waits_for_streams=self.waits_for_streams(remote, info),
+                announces_streams=info.announces_streams,
                 peer_payload_max=peer_payload_max,
                 is_dialed_hub=peer.spoke,
             ),
@@ -573,6 +574,7 @@ class LeafConnectHandler:
                 peer.isolated,
                 b"" if site is None else site.name.encode(),
                 waits_for_streams=connect.waits_for_streams and site is None and not peer.spoke,
+                announces_streams=connect.announces_streams,
                 peer_payload_max=connect.payload_limit_bytes,
             ),
             remote=RemoteServer(

@@ -55,6 +55,7 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     traces: bool = False
     is_natsfleet: bool = False
     verifies_stamps: bool = False
+    announces_streams: bool = False
     lame_duck: bool = False
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
@@ -88,6 +89,7 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
     sends_status: bool = False
     takes_settings: bool = False
+    announces_streams: bool = False
     waits_for_streams: bool = False
     """The leafnode keeps its MQTT sessions at the hub, and asks which subjects the hub's streams store."""
     payload_limit_bytes: int = 0
@@ -140,6 +142,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         traces=reader.integer("proto") >= TRACING_PROTOCOL,
         is_natsfleet=reader.string("go").startswith(PRODUCT),
         verifies_stamps=reader.boolean("verifies_stamps"),
+        announces_streams=reader.boolean("announces_streams"),
         lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
         takes_status=reader.boolean("takes_status"),
@@ -169,6 +172,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         extends_jetstream=reader.boolean("extends_jetstream"),
         sends_status=reader.boolean("sends_status"),
         takes_settings=reader.boolean("takes_settings"),
+        announces_streams=reader.boolean("announces_streams"),
         waits_for_streams=reader.boolean("waits_for_streams"),
         payload_limit_bytes=_read_limit(reader, "payload_limit"),
     )
@@ -299,6 +303,7 @@ def _encode_info(server: LocalServerInfo, *, cluster: str, client_id: int, value
             "api_lvl": server.api_level,
             "info_on_connect": True,
             "verifies_stamps": True,
+            "announces_streams": True,
             # An empty list is encoded. Without the field, older nats-servers report that they have dialed the wrong port.
             "leafnode_urls": list(server.urls),
         },
@@ -319,6 +324,7 @@ def encode_connect(
     extends_jetstream: bool = False,
     sends_status: bool = False,
     takes_settings: bool = False,
+    announces_streams: bool = False,
     waits_for_streams: bool = False,
     payload_limit_bytes: int = 0,
 ) -> bytes:
@@ -344,6 +350,7 @@ def encode_connect(
             "extends_jetstream": extends_jetstream or None,
             "sends_status": sends_status or None,
             "takes_settings": takes_settings or None,
+            "announces_streams": announces_streams or None,
             "waits_for_streams": waits_for_streams or None,
             "payload_limit": payload_limit_bytes or None,
             "isolate": isolate,

@@ -241,6 +241,7 @@ class LeafnodeService:
             extends_jetstream=self.connect_handler.extends(remote, hub),
             sends_status=hub.is_natsfleet and not remote.hub,
             takes_settings=url.user == SITE_USER and self.takes_settings(),
+            announces_streams=hub.announces_streams,
             waits_for_streams=self.connect_handler.waits_for_streams(remote, hub),
             payload_limit_bytes=self.connect_handler.find_payload_limit(remote) if hub.is_natsfleet else 0,
         )

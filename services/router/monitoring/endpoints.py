@@ -159,7 +159,7 @@ class RouterEndpoints:
 
     def _expvarz(self, options: ExpvarzOptions, requester: Requester) -> process.Expvarz:
         return process.expvarz(
-            memory_bytes=self._usage.memory_bytes(),
+            memory_bytes=self._usage.memory_bytes() + self._sources.separate_usage.memory_bytes(),
             argv=self._plan.argv,
             totals=self._sources.totals(),
             waiting_events=self._sources.engine.pending_events(),
@@ -209,8 +209,8 @@ class RouterEndpoints:
 
     def _resource_usage(self) -> varz.ResourceUsage:
         return varz.ResourceUsage(
-            memory_bytes=self._usage.memory_bytes(),
-            cpu_percent=self._usage.cpu_percent(),
+            memory_bytes=self._usage.memory_bytes() + self._sources.separate_usage.memory_bytes(),
+            cpu_percent=round(self._usage.cpu_percent() + self._sources.separate_usage.cpu_percent(), 1),
             cores=core_count(),
             usable_cores=usable_cores(),
         )

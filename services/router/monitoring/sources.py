@@ -23,6 +23,7 @@ from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import AccountView, ConnectionView, Totals
 from services.shared.process.control import ReloadRejections
 from services.shared.process.steps import Steps, convert_in_steps
+from services.shared.process.usage_reports import ReportedUsage
 from services.shared.system.jetstream_status import JetStreamSummary
 from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps, UnreachableIssuer
 from services.shared.system.requests import Requester, RequestOptions
@@ -68,6 +69,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     jetstream_stats: Callable[[], JetStreamSummary] = JetStreamSummary
     internal_errors: Callable[[], dict[str, int]] = dict
     long_steps: Callable[[], list[LongSteps]] = list
+    separate_usage: ReportedUsage = field(default_factory=ReportedUsage)
     rejections: Callable[[], ReloadRejections] = ReloadRejections
     harms: Callable[[], list[Harm]] = list
     counts: ConnectionCounts = field(default_factory=ConnectionCounts)

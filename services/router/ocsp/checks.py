@@ -11,13 +11,14 @@ import trio
 from msgspec import Struct
 
 from services.router.ocsp.cache import CacheEntry, CacheStatistics, ResponseCache, load_entries, save_changes
-from services.router.ocsp.peers import PeerChecker
+from services.router.ocsp.peers import Finding, PeerChecker
+from services.router.ocsp.rechecks import RETRY_NS, Peer, Rechecks
 from services.router.ocsp.responders import Responders
 from services.router.ocsp.responses import ChainLink, OcspError, describe
 from services.router.ocsp.settings import OcspSettings, StapleKey, StapleSettings
 from services.router.ocsp.stapler import Stapler
 from services.shared.config.options.tls import OcspCacheOptions, OcspPeerOptions, TlsOptions
-from services.shared.engine.native import TlsError, TlsServer, TlsSession
+from services.shared.engine.native import ForwardingEngine, TlsError, TlsServer, TlsSession
 from services.shared.net.tls import LinkKind, TlsHandshakeError
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import InvalidJsonError
@@ -57,6 +58,7 @@ class OcspChecks:
     def __init__(
         self,
         nursery: trio.Nursery,
+        engine: ForwardingEngine,
         *,
         publish: Callable[[OcspEvent], None],
         fail: Callable[[str], None],
@@ -70,6 +72,9 @@ class OcspChecks:
         self._staples: dict[StapleKey, StapleSettings] = {}
         self._staplers: dict[StapleSettings, Stapler] = {}
         self._peers: PeerChecker | None = None
+        self._peer_checks: Sequence[tuple[LinkKind, OcspPeerOptions]] = ()
+        self._rechecks = Rechecks(engine, self._check_again, log)
+        nursery.start_soon(self._rechecks.run, name="OCSP rechecks")
         self._saving = trio.CancelScope()
         # For inbound routes and gateways. This cache is never saved.
         self._servers = self._checker(OcspCacheOptions(preserve_revoked=True), {}, is_saved=False)
@@ -77,6 +82,7 @@ class OcspChecks:
     def apply(self, settings: OcspSettings) -> None:
         """Start and stop staplers, and replace the cache if its options changed. Does not wait for a responder."""
         self._staples = dict(settings.staples)
+        self._peer_checks = settings.peer_checks
         for staple in self._staplers.keys() - self._staples.values():
             self._staplers.pop(staple).stop()
         for staple in self._staples.values() - self._staplers.keys():
@@ -125,7 +131,7 @@ class OcspChecks:
             elif staples:
                 await self._ask_about_server(kind, chain, own=staples[0])
             if tls.ocsp_peer is not None:
-                await self._check_chain(kind, chain, tls.ocsp_peer, side="client" if server else "server")
+                await self._admit(Peer(tuple(chain), kind, tls.ocsp_peer, side="client" if server else "server"))
         except (OcspError, TlsError) as error:
             raise TlsHandshakeError(str(error)) from error
 
@@ -137,20 +143,49 @@ class OcspChecks:
         """Check an inbound route or gateway with its responder, because rustls cannot receive a client's staple."""
         link = _first_link(kind, chain)
         options = OcspPeerOptions(clock_skew_ns=own.clock_skew_ns)
-        if reason := await self._servers.check(link, options, urls=own.urls or link.responders):
+        if reason := (await self._servers.check(link, options, urls=own.urls or link.responders)).reason:
             raise OcspError(f"{kind} peer not OCSP valid: {reason}")
 
-    async def _check_chain(
-        self, kind: LinkKind, chain: Sequence[bytes], options: OcspPeerOptions, *, side: str
-    ) -> None:
+    async def _admit(self, peer: Peer) -> None:
+        """Raise OcspError unless the peer's whole chain passes."""
+        findings = await self._check_chain(peer)
+        for link, finding in findings:
+            if finding.reason:
+                raise OcspError(self._report_rejection(peer, link, finding))
+        if findings:
+            self._rechecks.add(peer, due_ns=_find_due_ns(findings))
+
+    async def _check_again(self, peer: Peer) -> int | None:
+        """Return when a connected peer is due again, or None to close it. A responder's outage closes nobody."""
+        current = [options for kind, options in self._peer_checks if kind == peer.kind]
+        if not current:  # A reload has turned the checks off.
+            return time.time_ns() + RETRY_NS
+        findings = await self._check_chain(peer if peer.options in current else peer._replace(options=current[0]))
+        for link, finding in findings:
+            if finding.reason and finding.until_ns is not None:
+                verdict = self._report_rejection(peer, link, finding)
+                self._log.warn(f"Closing the connections of [{describe(peer.chain[0]).subject}]: {verdict}")
+                return None
+        return _find_due_ns(findings)
+
+    async def _check_chain(self, peer: Peer) -> list[tuple[ChainLink, Finding]]:
+        """Check the certificates that name a responder, up to the first that is rejected."""
         checker = self._peers or self._servers  # A reload may have removed the cache during the handshake.
-        for certificate, issuer in pairwise(chain):
+        findings = []
+        for certificate, issuer in pairwise(peer.chain):
             link = ChainLink(certificate, issuer=issuer)
-            if link.responders and (reason := await checker.check(link, options, urls=link.responders)):
-                peer, verdict = describe(chain[0]), f"{side} not OCSP valid"
-                self._publish(LinkInvalid(link=link.info, peer=peer, reason=reason))
-                self._publish(PeerRejected(kind=kind, peer=peer, reason=verdict))
-                raise OcspError(verdict)
+            if link.responders:
+                findings.append((link, finding := await checker.check(link, peer.options, urls=link.responders)))
+                if finding.reason:
+                    break
+        return findings
+
+    def _report_rejection(self, peer: Peer, link: ChainLink, finding: Finding) -> str:
+        """Publish the events, and return the verdict."""
+        described, verdict = describe(peer.chain[0]), f"{peer.side} not OCSP valid"
+        self._publish(LinkInvalid(link=link.info, peer=described, reason=finding.reason))
+        self._publish(PeerRejected(kind=peer.kind, peer=described, reason=verdict))
+        return verdict
 
     # The cache.
 
@@ -192,6 +227,11 @@ class OcspChecks:
             except OSError as error:
                 cache.restore_changes(changes)
                 self._log.error(f"Unable to save OCSP peer cache: {error}")
+
+
+def _find_due_ns(findings: Sequence[tuple[ChainLink, Finding]]) -> int:
+    """Return when the first of a chain's responses expires."""
+    return min(finding.until_ns or time.time_ns() + RETRY_NS for _, finding in findings)
 
 
 def _first_link(kind: LinkKind, chain: Sequence[bytes]) -> ChainLink:

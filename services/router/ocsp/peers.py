@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 import trio
 
@@ -13,6 +14,13 @@ from services.router.ocsp.responders import Responders
 from services.router.ocsp.responses import ChainLink, DelegationError, OcspError, Response
 from services.shared.config.options.tls import OcspPeerOptions
 from services.shared.telemetry.log import Logger
+
+
+class Finding(NamedTuple):
+    """Why a link is rejected, or an empty string. `until_ns` is when the response expires, or None without a valid one."""
+
+    reason: str
+    until_ns: int | None = None
 
 
 class _Request:
@@ -33,38 +41,38 @@ class PeerChecker:
         self._log = log
         self._requests: dict[str, _Request] = {}
 
-    async def check(self, link: ChainLink, options: OcspPeerOptions, *, urls: Sequence[str]) -> str:
-        """Ask the cache, then the responders at `urls`. Return why the link is rejected, or an empty string."""
-        reason = await self._find_problem(link, options, urls)
-        if reason and options.warn_only:
+    async def check(self, link: ChainLink, options: OcspPeerOptions, *, urls: Sequence[str]) -> Finding:
+        """Ask the cache, then the responders at `urls`."""
+        finding = await self._find_problem(link, options, urls)
+        if finding.reason and options.warn_only:
             self._log.warn(f"OCSP verify fail for [{link.info.subject}] but WarnOnly is true so allowing")
-            return ""
-        return reason
+            return finding._replace(reason="")
+        return finding
 
-    async def _find_problem(self, link: ChainLink, options: OcspPeerOptions, urls: Sequence[str]) -> str:
+    async def _find_problem(self, link: ChainLink, options: OcspPeerOptions, urls: Sequence[str]) -> Finding:
         subject, cached = link.info.subject, self._cached(link)
         if cached is not None and cached.is_current(options, now_ns=time.time_ns()):
             self.cache.count(is_hit=True)
-            return self._status_problem(cached, options, subject)
+            return Finding(self._status_problem(cached, options, subject), cached.current_until_ns(options))
         self.cache.count(is_hit=False)
         self.cache.discard(link.info.fingerprint)
         der = await self._fetch_once(link, options, urls)
         if isinstance(der, str):
             self._log.warn(f"Attempt to obtain OCSP response from CA responder for [{subject}] failed: {der}")
-            return self._unreachable_problem(cached, options, subject)
+            return Finding(self._unreachable_problem(cached, options, subject))
         try:
             response = link.verify(der, now_ns=time.time_ns())
         except DelegationError as error:
             self._log.warn(f"Invalid OCSP response delegation: {subject}: {error}")
-            return f"Invalid OCSP response delegation: {subject}"
+            return Finding(f"Invalid OCSP response delegation: {subject}")
         except OcspError as error:
             self._log.error(f"Could not parse OCSP CA response for [{subject}]: {error}")
-            return "Failed OCSP response parse"
+            return Finding("Failed OCSP response parse")
         if not response.is_current(options, now_ns=time.time_ns()):
             self._log.warn(f"New OCSP CA response obtained for [{subject}] but not current")
-            return "OCSP response not in effectivity window"
+            return Finding("OCSP response not in effectivity window")
         self.cache.put(link.info, response, now_ns=time.time_ns())
-        return self._status_problem(response, options, subject)
+        return Finding(self._status_problem(response, options, subject), response.current_until_ns(options))
 
     def _cached(self, link: ChainLink) -> Response | None:
         if (der := self.cache.get(link.info.fingerprint)) is not None:

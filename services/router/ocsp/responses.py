@@ -51,8 +51,11 @@ class Response(Struct, frozen=True, kw_only=True):
 
     def is_current(self, options: OcspPeerOptions, *, now_ns: int) -> bool:
         """Return whether the response may be used for a peer at `now_ns`."""
+        return self.this_update_ns - options.clock_skew_ns <= now_ns <= self.current_until_ns(options)
+
+    def current_until_ns(self, options: OcspPeerOptions) -> int:
         end_ns = self.next_update_ns or self.this_update_ns + options.default_ttl_ns
-        return self.this_update_ns - options.clock_skew_ns <= now_ns <= end_ns + options.clock_skew_ns
+        return end_ns + options.clock_skew_ns
 
 
 class CertificateInfo(Struct, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ from services.shared.telemetry.log import Logger
 if TYPE_CHECKING:
     from services.router.ocsp.checks import OcspChecks, OcspEvent
     from services.shared.config.options.tls import TlsOptions
-    from services.shared.engine.native import TlsServer, TlsSession
+    from services.shared.engine.native import ForwardingEngine, TlsServer, TlsSession
     from services.shared.net.tls import HandshakeChecks, LinkKind
 
 
@@ -32,6 +32,7 @@ class OcspService:
     def __init__(
         self,
         nursery: trio.Nursery,
+        engine: ForwardingEngine,
         *,
         is_first_router: bool,
         publish: PublishAdvisory,
@@ -39,6 +40,7 @@ class OcspService:
         log: Logger,
     ) -> None:
         self._nursery = nursery
+        self._engine = engine
         self._is_first_router = is_first_router
         self._publish = publish
         self._fail = fail
@@ -60,7 +62,9 @@ class OcspService:
         if self.active is None and (settings.staples or settings.cache is not None):
             from services.router.ocsp.checks import OcspChecks
 
-            self.active = OcspChecks(self._nursery, publish=self._publish_event, fail=self._fail, log=self._log)
+            self.active = OcspChecks(
+                self._nursery, self._engine, publish=self._publish_event, fail=self._fail, log=self._log
+            )
         if self.active is not None:
             self.active.apply(settings)
 

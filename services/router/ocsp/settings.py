@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from services.shared.config.options.node import Options
-from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
+from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions, TlsOptions
 from services.shared.net.tls import LinkKind
 from services.shared.net.tls_files import load_chain, load_roots
 
@@ -46,6 +46,7 @@ class OcspSettings(Struct, frozen=True, kw_only=True):
 
     staples: Mapping[StapleKey, StapleSettings]
     cache: OcspCacheOptions | None
+    peer_checks: tuple[tuple[LinkKind, OcspPeerOptions], ...]
     warnings: tuple[str, ...]
 
 
@@ -111,8 +112,10 @@ def compile_ocsp(options: Options, *, is_first_router: bool = True) -> OcspSetti
                     is_stored=is_first_router and all(other.leaf != leaf for other in staples.values()),
                 )
     cache = options.ocsp_cache or OcspCacheOptions()
-    checks_peers = any(block.tls.ocsp_peer is not None for block in blocks)
-    return OcspSettings(staples=staples, cache=cache if checks_peers else None, warnings=tuple(warnings))
+    peer_checks = tuple((block.kind, block.tls.ocsp_peer) for block in blocks if block.tls.ocsp_peer is not None)
+    return OcspSettings(
+        staples=staples, cache=cache if peer_checks else None, peer_checks=peer_checks, warnings=tuple(warnings)
+    )
 
 
 def _check_peer_options(block: TlsBlock) -> None:

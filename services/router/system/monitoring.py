@@ -25,6 +25,7 @@ from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome, ReloadRejections
 from services.shared.process.role_plan import RolePlan
 from services.shared.process.steps import run_at_once
+from services.shared.process.usage_reports import ReportedUsage
 from services.shared.system.jetstream_status import parse_jetstream_summary
 from services.shared.system.server_info import ServerBlock
 
@@ -72,6 +73,7 @@ class Monitoring:
         self.harms = RouterHarms(core)
         self.internal_errors = InternalErrorCounts(plan, self.harms)
         self.long_steps = LongStepCounts(plan)
+        self.separate_usage = ReportedUsage()
         self.rejections = ReloadRejections()
         self.jetstream_stats = b"{}"
         """The latest report of this node's JetStream role."""
@@ -190,6 +192,7 @@ class Monitoring:
             unreachable_issuers=self._topology.unreachable_issuers,
             is_lame_duck=lambda: events.is_lame_duck,
             long_steps=self.long_steps.totals,
+            separate_usage=self.separate_usage,
             internal_errors=self.internal_errors.by_role,
             rejections=lambda: self.rejections,
             harms=self.harms.report,

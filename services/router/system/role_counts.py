@@ -18,6 +18,7 @@ from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS
 
 INTERNAL_ERRORS_TAG: Final = (1 << 15) - 3
 LONG_STEPS_TAG: Final = (1 << 15) - 4
+ROLE_USAGE_TAG: Final = (1 << 15) - 5
 _PAYLOAD: Final = re.compile(r"(\w+) (\w+) ([01]) (\d{1,18})", re.ASCII)
 
 

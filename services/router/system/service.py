@@ -20,7 +20,7 @@ from services.router.system.monitoring import Monitoring
 from services.router.system.peer_requests import PeerRequests
 from services.router.system.report_relay import RELAY_TAG
 from services.router.system.requests import NO_SYSTEM_ACCOUNT, WAITING_MAX, SystemRequests
-from services.router.system.role_counts import INTERNAL_ERRORS_TAG, LONG_STEPS_TAG
+from services.router.system.role_counts import INTERNAL_ERRORS_TAG, LONG_STEPS_TAG, ROLE_USAGE_TAG
 from services.router.system.sender import Sender, unique_id
 from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
 from services.router.system.topology import Topology, may_have_servers
@@ -31,7 +31,7 @@ from services.shared.process.batches import StepQueue
 from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
 from services.shared.process.ticks import deadline_after
 from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
-from services.shared.wire.internal_subjects import JETSTREAM_STATS
+from services.shared.wire.internal_subjects import JETSTREAM_STATS, ROLE_USAGE
 from services.shared.wire.json_text import encode_json
 
 if TYPE_CHECKING:
@@ -123,6 +123,8 @@ class SystemService:
         )
         self.monitoring.internal_errors.start(self._system_client, number, self._core.log)
         self.monitoring.long_steps.start(self._system_client, number)
+        if is_first and self._plan.is_separate:
+            self._system_client.subscribe(account=number, subject=ROLE_USAGE, tag=ROLE_USAGE_TAG)
         self._nursery.start_soon(self.monitoring.harms.run, name="refusals")
         if is_first:
             self.requests.listen(number)
@@ -309,6 +311,8 @@ class SystemService:
             self.monitoring.internal_errors.on_message(event)
         elif event.tag == LONG_STEPS_TAG:
             self.monitoring.long_steps.on_payload(event.payload)
+        elif event.tag == ROLE_USAGE_TAG:
+            self.monitoring.separate_usage.on_payload(event.payload)
         elif event.tag == RELAY_TAG:
             self.requests.relay.on_response(event)
         elif is_event(event.tag):

@@ -115,6 +115,8 @@ class LeafnodeInfo(Struct, frozen=True):
     """Name of the enrolled site, one subject token, or empty. Set only on the hub's side of the connection."""
     waits_for_streams: bool = False
     """The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams."""
+    announces_streams: bool = False
+    """Both ends tell each other which subjects their streams store."""
     peer_payload_max: int = 0
     """The largest message that the remote server accepts, or 0 if it has not said so."""
     is_dialed_hub: bool = False
@@ -122,7 +124,7 @@ class LeafnodeInfo(Struct, frozen=True):
 
 
 class OriginSupport(Struct, frozen=True):
-    """A route peer's support for leafnode origin clusters in protocol lines."""
+    """The support of a route or gateway peer for leafnode origin clusters in protocol lines."""
 
     clustered: bool = False
     """The peer accepts an origin cluster in `LS+` and `LMSG`."""
@@ -189,7 +191,7 @@ class Admission(Struct, frozen=True):
     leaf: LeafnodeInfo = LeafnodeInfo()
     """For a leafnode connection, the remote server."""
     origin_support: OriginSupport = OriginSupport()
-    """For a route, the peer's support for origin clusters."""
+    """For a route or gateway, the peer's support for origin clusters."""
     peer_hash: bytes = b""
     """Hash that identifies the remote server (route) or cluster (gateway) in `_GR_.` reply subjects."""
     interest_only: bool = False

@@ -176,6 +176,8 @@ class ForwardingEngine:
         """
     def remove_remote_interest(self, cid: int, account: str) -> None:
         """Removes the interest that a remote server registered in an account over this connection."""
+    def set_pooled_pin(self, cid: int, account: int, is_pooled: bool) -> None:
+        """Sets whether a route of the pool carries a pinned account."""
     def set_gateway_identity(self, info: bytes, reply_prefix: bytes) -> None:
         """Sets the prefixes of gateway INFO commands and gateway reply subjects."""
     def switch_interest_mode(self, cid: int, account: bytes, complete: bool) -> None:
@@ -485,6 +487,8 @@ class StreamWorker:
         """Removes subscriptions. With `drain`, it withdraws their interest but accepts messages in flight."""
     def watch_interest(self, account: int, subject: str, queue: str, watch: int) -> None:
         """Reports the current interest in a subject, and later changes, to the stream that `watch` identifies."""
+    def watch_confined_interest(self, account: int, subject: str, queue: str, watch: int) -> None:
+        """Like `watch_interest`, but a subject that a stream stores has no interest."""
     def set_stream_acks(self, group: int, *, sends_acks: bool) -> None:
         """Sets whether a stream that has subscribed to its subjects answers the publishes that do not fit into its queue."""
     def unwatch_interest(self, watch: int) -> None:

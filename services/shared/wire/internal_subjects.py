@@ -60,6 +60,9 @@ JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 INTERNAL_ERRORS: Final = f"{NODE_PREFIX}INTERNAL.ERRORS"
 """A role publishes its name here for each of its internal errors, which the first router counts."""
 
+ROLE_USAGE: Final = f"{NODE_PREFIX}INTERNAL.USAGE"
+"""A role that runs separately publishes its memory and CPU usage here, which the first router adds to its own."""
+
 LONG_STEPS: Final = f"{NODE_PREFIX}INTERNAL.STEPS"
 """A role publishes the long steps of its threads here, which the first router counts."""
 
@@ -83,17 +86,19 @@ def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) ->
 
 
 NO_SUBJECTS: Final = f"{CLUSTER_PREFIX}NO_SUBJECTS"
-"""A work queue that has no subjects is announced under this one, so that routers know what a source of it takes."""
+"""A stream that has no subjects is announced under this one, so that routers know what a source of it takes."""
 
 
 def stream_subject_queue(
-    *, stream: str, account: str, acking_group: int | None, allows_rollups: bool, is_work_queue: bool
+    *, stream: str, account: str, acking_group: int | None, subjects: int, allows_rollups: bool, is_work_queue: bool
 ) -> str:
     """Return the queue name under which a stream's subjects are announced. Routers treat it like that of a claim.
 
-    `acking_group` is the stream's group, or None if the stream answers no publish.
+    `acking_group` is the stream's group, or None if the stream answers no publish. `subjects` is how many it has.
     """
-    rollups = "r" if allows_rollups else "-"
+    rollups = "-"
+    if allows_rollups:
+        rollups = "R" if subjects > 1 else "r"
     acks = "w" if is_work_queue else "-"
     account = escape_argument(account)
     return f"{CLUSTER_PREFIX}CLAIM.STREAM.{stream}.{account}.{rollups}{acks}{acking_group or 0}"

@@ -23,6 +23,7 @@ from services.tools.command import lock_state_file, progress, run_command
 from services.tools.migrate import run
 from services.tools.migrate.journal import load_journal
 from services.tools.migrate.migration import Migration
+from services.tools.migrate.origins import ASSUMPTION_FLAG
 from services.tools.migrate.selection import Settings
 from services.tools.migrate.way_back import WayBack
 from services.tools.staging import check_release
@@ -56,6 +57,11 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--drop-placement", action="store_true", help="leave out the source's placement cluster and tags"
+    )
+    parser.add_argument(
+        ASSUMPTION_FLAG,
+        action="store_true",
+        help="the origins in other accounts and domains that do not answer stream info are no work queues",
     )
     parser.add_argument(
         "--ack-wait",
@@ -144,7 +150,17 @@ async def _run(options: argparse.Namespace) -> run.Outcome:
                 check_release((await new.read(BackupAccounts, "ACCOUNT.BACKUP")).staging_format)
                 migrations[account] = Migration(old, new, journal, settings)
         if options.back:
-            return await run.go_back(ways, should_abort=options.abort, ack_wait_s=options.ack_wait)
+            return await run.go_back(
+                ways,
+                should_abort=options.abort,
+                ack_wait_s=options.ack_wait,
+                assumes_no_work_queue=options.assume_no_work_queue,
+            )
         if options.abort:
             return await run.abort(migrations)
-        return await run.migrate(migrations, copy_only=options.copy_only, ack_wait_s=options.ack_wait)
+        return await run.migrate(
+            migrations,
+            copy_only=options.copy_only,
+            ack_wait_s=options.ack_wait,
+            assumes_no_work_queue=options.assume_no_work_queue,
+        )

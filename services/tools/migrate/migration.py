@@ -12,7 +12,6 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.net.jetstream import StreamInfo, StreamState
-from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
@@ -39,12 +38,6 @@ def _warn_about_settings(name: str, record: StreamRecord) -> None:
             f"warning: all {len(record.consumers)} consumers of {name} are copied, but further ones need a higher "
             "default_max_consumers on the target, or max_consumers on the stream"
         )
-
-
-def _list_local_origins(config: JsonObject) -> list[str]:
-    """Return the streams of the same account and domain that a stream mirrors or sources."""
-    origins = [config.get("mirror"), *(config.get("sources") or ())]
-    return [origin["name"] for origin in origins if origin and not (origin.get("external") or {}).get("api")]
 
 
 class Migration:
@@ -150,21 +143,10 @@ class Migration:
                 raise CommandError(
                     f"the target has another stream named {stream.name}; delete it, or choose streams with --stream"
                 )
-        await self._check_origins(records)
         for name, record in self.streams.items():
             if name not in records:
                 await self._discard(name, created=record.created)
         self._journal.streams = records
-
-    async def _check_origins(self, records: Mapping[str, StreamRecord]) -> None:
-        """A frozen stream keeps sourcing. What it then took from a work queue would reach neither a worker nor its copy."""
-        for name, record in records.items():
-            for origin in _list_local_origins(record.config):
-                stream = None if origin in records else await self.source.find_stream(origin)
-                if stream and stream.config["retention"] == "workqueue" and freeze.read_marker(stream) is None:
-                    raise CommandError(
-                        f"stream {name} would keep taking messages from the work queue {origin}; add --stream {origin}"
-                    )
 
     async def stage(self, *, check_consumers: bool) -> None:
         """Create the staged streams, so that the target rejects unsupported settings before the source is modified."""

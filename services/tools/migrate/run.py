@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Protocol, TypedDict
 
 import trio
@@ -16,6 +16,7 @@ from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.journal import StreamRecord
 from services.tools.migrate.migration import Migration
+from services.tools.migrate.origins import AccountStreams, check_origins, has_external_origin
 from services.tools.migrate.verify import Verdict
 from services.tools.migrate.way_back import WayBack
 
@@ -67,7 +68,8 @@ async def cut_over(moves: Sequence[Move], *, ack_wait_s: float) -> None:
             start_s = time.monotonic()
             for move in unfinished:
                 await freeze.stop_publishes(move.source, move.pending)
-            for move in unfinished:
+            # Origins come first: a message that leaves a work queue meanwhile is then found in the sourcing stream.
+            for move in sorted(unfinished, key=lambda move: has_external_origin(move.pending)):
                 await move.finish()
         except BaseException as error:
             progress(f"The cut-over failed ({str(error) or 'interrupted'}); resuming the {side}")
@@ -80,6 +82,10 @@ async def cut_over(moves: Sequence[Move], *, ack_wait_s: float) -> None:
     progress(
         f"The target is live; publishing was paused for {time.monotonic() - start_s:.1f} s. Point clients at it now."
     )
+
+
+async def _check_origins(moves: Iterable[Move], *, is_assumed: bool) -> None:
+    await check_origins([AccountStreams(move.source, move.pending) for move in moves], is_assumed=is_assumed)
 
 
 async def _unfreeze(moves: Sequence[Move]) -> None:
@@ -100,7 +106,9 @@ class Outcome(TypedDict):
     accounts: dict[str, list[Verdict]]
 
 
-async def migrate(migrations: Mapping[str, Migration], *, copy_only: bool, ack_wait_s: float) -> Outcome:
+async def migrate(
+    migrations: Mapping[str, Migration], *, copy_only: bool, ack_wait_s: float, assumes_no_work_queue: bool
+) -> Outcome:
     """Copy, cut over and verify, resuming where an earlier run stopped."""
     for migration in migrations.values():
         await migration.prepare()
@@ -110,10 +118,13 @@ async def migrate(migrations: Mapping[str, Migration], *, copy_only: bool, ack_w
     for migration in copying.values():
         await migration.plan()
     _check_sources(migrations)
+    await _check_origins(copying.values(), is_assumed=assumes_no_work_queue)
     await _copy({account: migration for account, migration in copying.items() if migration.streams})
     if copy_only:
         progress("The target is caught up. Run again without --copy-only to cut over.")
         return Outcome(phase="copied", accounts={})
+    # The copy may have taken hours, in which streams and sources were added.
+    await _check_origins(copying.values(), is_assumed=assumes_no_work_queue)
     if moves := [migration for migration in migrations.values() if migration.streams and not migration.is_active]:
         await cut_over(moves, ack_wait_s=ack_wait_s)
     outcome = Outcome(phase="migrated", accounts={})
@@ -173,7 +184,9 @@ async def abort(migrations: Mapping[str, Migration]) -> Outcome:
     return Outcome(phase="aborted", accounts={})
 
 
-async def go_back(ways: Mapping[str, WayBack], *, should_abort: bool, ack_wait_s: float) -> Outcome:
+async def go_back(
+    ways: Mapping[str, WayBack], *, should_abort: bool, ack_wait_s: float, assumes_no_work_queue: bool
+) -> Outcome:
     """Return to nats-server, or give that up and let natsfleet serve again."""
     for way in ways.values():
         await way.prepare()
@@ -184,6 +197,7 @@ async def go_back(ways: Mapping[str, WayBack], *, should_abort: bool, ack_wait_s
             await way.unfreeze()
         progress("Aborted. natsfleet is serving clients again.")
         return Outcome(phase="aborted", accounts={})
+    await _check_origins(ways.values(), is_assumed=assumes_no_work_queue)
     await cut_over(list(ways.values()), ack_wait_s=ack_wait_s)
     progress("Returned to nats-server. The streams on natsfleet stay frozen until you delete them.")
     return Outcome(phase="returned", accounts={account: way.verdicts for account, way in ways.items()})

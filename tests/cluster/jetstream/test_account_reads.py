@@ -54,3 +54,15 @@ async def test_meta_leader_without_a_quorum_stops_answering_lookups(tmp_path: Pa
                 return "error" in json.loads((await js.request("$JS.API.STREAM.NAMES", within_s=15)).payload)
 
             await eventually(is_refused, within_s=CONVERGE_TIMEOUT_S, what="the lookup to fail")
+
+
+async def test_api_counters_cover_all_nodes(shared_cluster: JetStreamCluster) -> None:
+    async with shared_cluster.client("n1") as js:
+        for name in NODES:
+            await js.create_stream(name, placement={"tags": [name]})
+            await js.expect_api_error(f"CONSUMER.INFO.{name}.missing", 10014)
+
+        async def are_all_counted() -> bool:
+            return bool((await js.api("INFO"))["api"]["errors"] >= len(NODES))
+
+        await eventually(are_all_counted)

@@ -12,7 +12,9 @@ from typing import Any
 import pytest
 import trio
 
+from services.shared.linux.usage import NodeUsage
 from tests.kit.certificates import CertificateAuthority
+from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
 from tests.kit.raw_client import RawClient, open_connection, raw_client
@@ -52,6 +54,18 @@ async def test_varz_counts_the_memory_of_all_roles() -> None:
         sizes = [float(line.split()[-1]) for line in lines if line.startswith("natsfleet_process_resident_memory")]
         assert len(sizes) == 3
         assert (await get(server, "/varz")).json()["mem"] == pytest.approx(sum(sizes), rel=0.2)
+
+
+async def test_varz_counts_the_memory_of_roles_that_run_separately(fleet: Deployment) -> None:
+    roles = ("router", "jetstream_node", "monitor")
+    fleet.start_roles(roles, f'http: "127.0.0.1:-1"\n{fleet.jetstream("n1")}')
+
+    async def has_all_roles() -> bool:
+        page = await get(fleet["monitor"], "/varz")
+        actual = sum(NodeUsage(fleet.servers[role].pid).memory_bytes() for role in roles)
+        return page.status == 200 and bool(page.json()["mem"] == pytest.approx(actual, rel=0.1))
+
+    await eventually(has_all_roles, within_s=20)
 
 
 async def test_monitor_is_not_started_without_port() -> None:

@@ -14,11 +14,13 @@ from tests.cluster.routes.test_pools import (
     get_route_ids,
     pairs,
     pooled_pair,
+    reload,
+    wait_for_accounts,
     wait_for_routes,
 )
 from tests.kit.clusters import cluster_config, connected_client, wait_for_delivery
 from tests.kit.eventually import eventually
-from tests.kit.servers import running_server
+from tests.kit.servers import ServerKind, running_server
 
 HEADER = b"NATS/1.0\r\nA: b\r\n\r\n"
 
@@ -39,6 +41,19 @@ async def test_account_pinned_on_one_side_gets_no_route(kinds: Kinds, pins: int)
         async with connected_client(servers[0], **y) as a, connected_client(servers[1], **y) as b:
             await wait_for_delivery(a, b, "there")
             await wait_for_delivery(b, a, "back")
+        if kinds[pins] is ServerKind.NATSFLEET:
+            await wait_for_accounts(*servers, "x")
+
+
+async def test_account_passes_messages_at_each_step_of_a_rolling_change_of_its_pin() -> None:
+    async with pooled_pair((ServerKind.NATSFLEET, ServerKind.NATSFLEET)) as (seed, joiner):
+        steps = [(seed, True, POOL + 1), (joiner, True, POOL + 2), (joiner, False, POOL + 1), (seed, False, POOL + 1)]
+        await wait_for_routes(seed, POOL + 1)
+        for server, is_pinned, routes in steps:
+            urls = (seed.port("cluster"),) if server is joiner else ()
+            await reload(server, cluster_config(routes=urls, more="accounts: [X]" if is_pinned else "") + USERS)
+            await wait_for_routes(seed, routes)
+            await wait_for_accounts(seed, joiner, "x")
 
 
 @pairs

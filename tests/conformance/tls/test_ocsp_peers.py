@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 from base64 import b64encode
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -97,6 +98,22 @@ async def test_response_must_match_the_certificate_and_a_valid_signer(responder:
     async with running_server(ServerKind.NATSFLEET, config=configuration(responder, tmp_path)) as server:
         for answer in answers:
             assert not await admits(server, responder.issue("client", answer=answer), tmp_path)
+
+
+async def test_connection_is_closed_once_its_certificate_is_revoked(responder: OcspResponder, tmp_path: Path) -> None:
+    config = configuration(responder, tmp_path, "allowed_clockskew: 1")
+    async with running_server(ServerKind.NATSFLEET, config=config) as server, AsyncExitStack() as stack:
+        connections, certificates = {}, {}
+        for status in ("good", "down", "revoked"):
+            certificate = certificates[status] = responder.issue(status, answer=Answer(valid_s=(-5, 2)))
+            raw = await stack.enter_async_context(raw_client(server, tls=certificate.context(tmp_path)))
+            connections[status] = await raw.connect()
+            responder.set(certificate, Answer(status=status))
+        await eventually(lambda: "Closing the connections of [CN=revoked]" in server.log_text(), within_s=15)
+        await connections["revoked"].expect_closed()
+        for status in ("good", "down"):
+            await eventually(lambda status=status: responder.requests(certificates[status]) > 1)
+            await connections[status].ping_pong()
 
 
 async def test_rejection_is_logged_and_published(

@@ -15,7 +15,7 @@ const WEIGHT_MAX: u64 = 999_999_999;
 pub(crate) struct SubRef {
     pub id: u32,
     pub slot: u32,
-    /// The leafnode cluster, if a route has relayed the interest.
+    /// The leafnode cluster, if a route or gateway has relayed the interest.
     pub origin: Option<u32>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct InterestOwner {
     pub kind: ConnKind,
     /// Leafnode cluster ID, or 0 if there is none.
     pub cluster: u32,
-    /// A route has relayed the interest of a leafnode.
+    /// A route or gateway has relayed the interest of a leafnode.
     pub is_relayed: bool,
 }
 

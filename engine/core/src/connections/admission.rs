@@ -57,13 +57,15 @@ pub struct LeafnodeInfo {
     pub site: Box<[u8]>,
     /// The leafnode keeps its MQTT sessions at the hub, and its PUBACKs wait for the hub's streams.
     pub waits_for_streams: bool,
+    /// Both ends tell each other which subjects their streams store.
+    pub announces_streams: bool,
     /// The largest message that the remote server accepts, or 0 if it has not said so.
     pub peer_payload_max: u64,
     /// This server has dialed the remote one as its hub. A server that dials in can only claim to be one.
     pub is_dialed_hub: bool,
 }
 
-/// A route peer's support for leafnode origin clusters in protocol lines.
+/// The support of a route or gateway peer for leafnode origin clusters in protocol lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct OriginSupport {
     // The remaining fields are optional in Python.
@@ -118,7 +120,7 @@ pub struct Admission {
     pub remote: Option<Box<RemoteServer>>,
     /// For a leafnode connection, the remote server.
     pub leaf: LeafnodeInfo,
-    /// For a route, the peer's support for origin clusters.
+    /// For a route or gateway, the peer's support for origin clusters.
     pub origin_support: OriginSupport,
     /// Hash that identifies the remote server (route) or cluster (gateway) in `_GR_.` reply subjects.
     pub peer_hash: Box<[u8]>,

@@ -1,6 +1,6 @@
 //! Per-connection state: identity, limits, permissions and pending output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::collections::hash::seeded_state;
@@ -14,7 +14,7 @@ use crate::connections::{LinkDelay, SiteInterest};
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
-use crate::protocol::claim::{is_claim, HUB_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
+use crate::protocol::claim::{is_claim, LinkedStream, HUB_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
@@ -64,6 +64,8 @@ pub struct Conn {
     pub(crate) subs: SplitMap<Arc<[u8]>, u32>,
     /// Remote interest in accounts that are not yet known locally, with queue weights. An account's keys are adjacent.
     pub(crate) deferred_interest: BTreeMap<Box<[u8]>, u32>,
+    /// For a route of the pool, the pinned accounts that it carries because they have no route of their own to the peer.
+    pub(crate) pooled_pins: BTreeSet<u32>,
     pub(crate) last_match: LastMatch,
     pub(crate) reply_grants: Option<Box<ReplyGrants>>,
     /// Set once a leafnode connection is established.
@@ -160,6 +162,11 @@ impl Conn {
         queue == Some(HUB_STREAM_QUEUE) && self.kind == ConnKind::LeafHub && self.admission.leaf.waits_for_streams
     }
 
+    /// Whether this is the interest with which the other end of a leafnode connection tells of a stream.
+    pub(crate) fn announces_linked_stream(&self, queue: Option<&[u8]>) -> bool {
+        self.admission.leaf.announces_streams && LinkedStream::parse(queue).is_some()
+    }
+
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {
         Self {
             kind: admission.kind,
@@ -176,7 +183,7 @@ impl Conn {
     pub(crate) fn carries(&self, account: u32, pool_index: Option<u32>) -> bool {
         match self.admission.route_accounts {
             RouteAccounts::All => true,
-            RouteAccounts::Pooled(index) => pool_index == Some(index),
+            RouteAccounts::Pooled(index) => pool_index == Some(index) || self.pooled_pins.contains(&account),
             RouteAccounts::Pinned => self.admission.account == account,
         }
     }
@@ -189,6 +196,7 @@ impl Conn {
     pub(crate) fn dialect(&self) -> Dialect {
         match self.kind {
             kind if kind.is_leaf() => Dialect::Leaf,
+            kind if kind.is_gateway() && self.admission.origin_support.unclustered => Dialect::GatewayWithOrigins,
             kind if kind.is_gateway() => Dialect::Gateway,
             kind if kind.is_role_link() => Dialect::RoleLink,
             _ if self.sends_account_name() => Dialect::Route,

@@ -271,7 +271,7 @@ impl Connections {
     pub(crate) fn account_of(&self, accounts: &Accounts, slot: u32, name: &[u8]) -> Option<u32> {
         let conn = self.slots.get(slot)?;
         match conn.dialect() {
-            Dialect::Route | Dialect::Gateway | Dialect::RoleLink => accounts.id_of(name),
+            Dialect::Route | Dialect::Gateway | Dialect::GatewayWithOrigins | Dialect::RoleLink => accounts.id_of(name),
             Dialect::PinnedRoute | Dialect::Leaf => Some(conn.admission.account),
         }
     }

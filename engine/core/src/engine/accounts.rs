@@ -56,6 +56,29 @@ impl Engine {
         self.jetstream.watches.mark_all_dirty();
     }
 
+    /// Sets whether a route of the pool carries a pinned account, and advertises or withdraws its interest there.
+    pub fn set_pooled_pin(&mut self, cid: u64, account_id: u32, is_pooled: bool) {
+        let Some(slot) = self.conns.slot_of(cid).filter(|slot| self.routes.peers().contains(slot)) else { return };
+        let Some((conn, account)) = self.conns.get_mut(slot).zip(self.accounts.get(account_id)) else { return };
+        let was_carried = conn.carries(account_id, account.pool_index);
+        if is_pooled {
+            conn.pooled_pins.insert(account_id);
+        } else {
+            conn.pooled_pins.remove(&account_id);
+        }
+        if conn.carries(account_id, account.pool_index) != was_carried {
+            self.routes.advertise_account(
+                &mut self.conns,
+                &self.accounts,
+                &self.leafnodes,
+                slot,
+                account_id,
+                is_pooled,
+            );
+            self.accounts.reset_match_cache(account_id);
+        }
+    }
+
     /// Sets an account's name and route pool index, installing the account if necessary. A `pool_index` of `None` pins
     /// it to a dedicated route. Control plane subscriptions are advertised only if `system` is set.
     ///

@@ -21,11 +21,13 @@ impl Engine {
     /// Handles `RS+`, `RS-`, `A+` or `A-` from a gateway.
     pub(super) fn handle_gateway_interest(&mut self, slot: u32, kind: ConnKind, frame: Frame<'_>) {
         match (kind, frame) {
-            (ConnKind::GatewayOut, Frame::Subscribe { account, subject, queue, .. }) => {
-                self.handle_gateway_sub(slot, account, subject, queue);
+            (ConnKind::GatewayOut, Frame::Subscribe { origin, account, subject, queue }) => {
+                let origin = self.leafnodes.intern_origin(origin);
+                self.handle_gateway_sub(slot, origin, account, subject, queue);
             }
-            (ConnKind::GatewayOut, Frame::Unsubscribe { account, subject, queue, .. }) => {
-                self.handle_gateway_unsub(slot, account, subject, queue);
+            (ConnKind::GatewayOut, Frame::Unsubscribe { origin, account, subject, queue }) => {
+                let origin = self.leafnodes.intern_origin(origin);
+                self.handle_gateway_unsub(slot, origin, account, subject, queue);
             }
             (ConnKind::GatewayOut, Frame::Account { account, interested }) => {
                 self.conns.handle_gateway_account_interest(&mut self.accounts, slot, account, !interested)
@@ -40,18 +42,19 @@ impl Engine {
     pub(super) fn handle_gateway_sub(
         &mut self,
         slot: u32,
+        origin: Option<u32>,
         account: &[u8],
         subject: &[u8],
         queue: Option<(&[u8], u32)>,
     ) {
         let Some(account_id) = self.accounts.id_of(account) else {
             // Defer the interest until the account is registered.
-            self.handle_remote_sub(slot, None, account, subject, queue);
+            self.handle_remote_sub(slot, origin, account, subject, queue);
             return;
         };
         let Some(gateway) = self.conns.gateway_mut(slot) else { return };
         if gateway.mode(account_id) == InterestMode::InterestOnly {
-            self.handle_remote_sub(slot, None, account, subject, queue);
+            self.handle_remote_sub(slot, origin, account, subject, queue);
             return;
         }
         let (mode, changed) = gateway.record_interest(account_id, subject, queue.is_some());
@@ -59,12 +62,19 @@ impl Engine {
             self.accounts.reset_match_cache(account_id);
         }
         if queue.is_some() || mode == InterestMode::Transitioning {
-            self.handle_remote_sub(slot, None, account, subject, queue);
+            self.handle_remote_sub(slot, origin, account, subject, queue);
         }
     }
 
-    fn handle_gateway_unsub(&mut self, slot: u32, account: &[u8], subject: &[u8], queue: Option<&[u8]>) {
-        self.handle_remote_unsub(slot, None, account, subject, queue);
+    fn handle_gateway_unsub(
+        &mut self,
+        slot: u32,
+        origin: Option<u32>,
+        account: &[u8],
+        subject: &[u8],
+        queue: Option<&[u8]>,
+    ) {
+        self.handle_remote_unsub(slot, origin, account, subject, queue);
         let Some(account_id) = self.accounts.id_of(account) else { return };
         let Some(gateway) = self.conns.gateway_mut(slot) else { return };
         if queue.is_some() || gateway.mode(account_id) == InterestMode::InterestOnly {

@@ -2,6 +2,7 @@
 
 use crate::engine::Engine;
 use crate::protocol::{GatewayReply, Message};
+use crate::rights::stores_deliveries;
 use crate::role_link::api_interest::LOCAL_API_PREFIX;
 use crate::role_link::watches::{may_be_remote_api, Destination, Key, Watch};
 use crate::role_link::Throttled;
@@ -54,7 +55,10 @@ impl Engine {
             destination = destination.map(|to| self.follow_service_imports(to));
         }
         let interested = destination.as_ref().is_some_and(|to| match key {
-            Key::Deliver(_) => self.matcher().has_literal_interest(to, watch.queue.as_deref()),
+            Key::Deliver(_) => {
+                self.matcher().has_literal_interest(to, watch.queue.as_deref())
+                    && !stores_deliveries(&self.accounts, &self.subs, to.account, &to.subject, watch.is_confined)
+            }
             Key::Responder(_) => self.may_have_responder(to),
             Key::Inbox(..) => self.has_interest(to),
         });

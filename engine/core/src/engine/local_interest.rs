@@ -140,7 +140,8 @@ impl Engine {
     fn count_interest(&mut self, source: InterestSource, interest: InterestRef<'_>, delta: i64) {
         let Some(change) = self.routes.adjust_interest(source, interest, delta) else { return };
         if let Some(added) = change.cluster_transition() {
-            self.gateways.count_cluster_interest(&mut self.conns, &self.accounts, interest, added);
+            let is_leafnode = matches!(source, InterestSource::Leafnodes(_));
+            self.gateways.count_cluster_interest(&mut self.conns, &self.accounts, interest, is_leafnode, added);
         }
         self.routes.broadcast_interest(&mut self.conns, &self.accounts, &self.leafnodes, &change);
     }

@@ -33,7 +33,7 @@ impl Engine {
             let subject = tokens.next().unwrap_or(&[]);
             let queue = tokens.next().map(|queue| (queue, weight));
             if gateway {
-                self.handle_gateway_sub(slot, account, subject, queue);
+                self.handle_gateway_sub(slot, origin, account, subject, queue);
             } else {
                 self.handle_remote_sub(slot, origin, account, subject, queue);
             }
@@ -60,16 +60,19 @@ impl Engine {
         let scope =
             account_id.and_then(|n| self.accounts.get(n)).map_or(SubjectScope::Open, |a| a.subject_scope(subject));
         let name = queue.map(|(name, _)| name);
-        let is_hub_stream = self.conns.get(slot).is_some_and(|conn| conn.announces_hub_stream(name));
+        let is_stream = self
+            .conns
+            .get(slot)
+            .is_some_and(|conn| conn.announces_hub_stream(name) || conn.announces_linked_stream(name));
         let may_throttle = kind.is_role_link() || self.conns.get(slot).is_some_and(|conn| conn.admission.natsfleet);
         let is_extension =
             queue.is_some_and(|(name, _)| is_router_queue(name)) || (scope.is_internal() && kind.is_gateway());
-        if !scope.includes(kind) || (is_extension && !may_throttle && !is_hub_stream) {
+        if !scope.includes(kind) || (is_extension && !may_throttle && !is_stream) {
             return;
         }
         let is_deferred = self.conns.defers_interest(slot);
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
-        if !conn.carries_queue(name) && !is_hub_stream {
+        if !conn.carries_queue(name) && !is_stream {
             return;
         }
         let Some(account_id) = account_id.filter(|_| !is_deferred) else {
@@ -143,7 +146,7 @@ impl Engine {
             self.interest_changed(sub, interest, i64::from(weight) - i64::from(before));
         }
         if before == 0 {
-            self.gateways.count_peer_interest(&mut self.conns, &self.accounts, slot, interest, true);
+            self.gateways.count_peer_interest(&mut self.conns, &self.accounts, sub, interest, true);
         }
         if reveals_meta_group(subject) {
             mark_shared_gateways(&mut self.conns, &mut self.accounts, &self.subs, self.gateways.outbound(), account_id);

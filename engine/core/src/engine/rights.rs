@@ -67,7 +67,7 @@ impl Engine {
     ) -> Verdict {
         let Some(sender) = self.sender(slot, account) else { return Verdict::Refused };
         let Err(refusal) = sender.check_message(message, reply) else { return Verdict::Allowed };
-        if headers == Headers::MayChange && matches!(refusal, Refusal::Restore(_)) {
+        if headers == Headers::MayChange && matches!(refusal, Refusal::Unconfined { .. }) {
             let confined = with_confined(message.headers);
             // A leafnode would close its connection on a message that has outgrown the limit.
             if (confined.len() + message.payload.len()) as u64 <= sender.conn.admission.payload_max {
@@ -92,7 +92,7 @@ impl Engine {
         let pull = sender.check_pull(remote, message.reply);
         match pull.and_then(|()| sender.check_import(exporter, request, !message.reply.is_empty())) {
             Ok(()) => Verdict::Allowed,
-            Err(Refusal::Restore(_)) => Verdict::Confined(with_confined(request.headers)),
+            Err(Refusal::Unconfined { .. }) => Verdict::Confined(with_confined(request.headers)),
             Err(refusal) => {
                 self.report_refusal(message.from, message.subject, &refusal);
                 self.answer_refusal(message.account, message.reply, &refusal, message.now_ns);
@@ -131,7 +131,7 @@ impl Engine {
     fn report_refusal(&mut self, slot: u32, own_subject: &[u8], refusal: &Refusal) {
         let (kind, subject) = match refusal {
             Refusal::Reply(subject) => (Violation::Reply, subject.as_slice()),
-            Refusal::Header(subject) | Refusal::Restore(subject) | Refusal::Request { subject, .. } => {
+            Refusal::Header(subject) | Refusal::Unconfined { subject, .. } | Refusal::Request { subject, .. } => {
                 (Violation::Publish, subject.as_slice())
             }
             Refusal::InvalidJson(_) => return,
@@ -152,8 +152,9 @@ impl Engine {
         let (code, err_code, description) = match refusal {
             Refusal::Reply(_) | Refusal::Header(_) => return,
             Refusal::InvalidJson(error) => (400, ErrorCode::InvalidJson, format!("invalid JSON: {error}")),
-            Refusal::Request { setting, subject } => (403, ErrorCode::BadRequest, describe_denial(setting, subject)),
-            Refusal::Restore(subject) => (403, ErrorCode::BadRequest, describe_denial("this restore", subject)),
+            Refusal::Request { setting, subject } | Refusal::Unconfined { setting, subject } => {
+                (403, ErrorCode::BadRequest, describe_denial(setting, subject))
+            }
         };
         if reply.is_empty() || is_consumer_feedback(reply) {
             return;

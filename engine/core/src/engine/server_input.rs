@@ -35,6 +35,7 @@ impl Engine {
         };
         let (dialect, is_rate_limited) = (conn.dialect(), conn.is_rate_limited());
         let is_traceable = dialect != Dialect::RoleLink && conn.kind != ConnKind::Raft;
+        let is_gateway = conn.kind.is_gateway();
         let is_traced = is_traceable && self.conns.settings().trace;
         if let Some(stopped) = self.require_connect(slot, buffer, base) {
             return stopped;
@@ -44,7 +45,7 @@ impl Engine {
         while at < buffer.len() {
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits, dialect) {
                 Parsed::Frame(frame, used) => {
-                    if dialect == Dialect::Gateway && self.awaits_account(slot, &frame) {
+                    if is_gateway && self.awaits_account(slot, &frame) {
                         need = 0;
                         break;
                     }

@@ -16,6 +16,7 @@ use crate::connections::Conn;
 use crate::engine::mqtt::with_copy_headers;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
+use crate::protocol::claim::LinkedStream;
 use crate::protocol::errors::{self, CloseReason};
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::site_headers::{sanitize, stalled_subjects};
@@ -68,13 +69,14 @@ impl Engine {
             self.conns.send_err(slot, errors::INVALID_SUBSCRIPTION.as_bytes());
         } else if subject.starts_with(LOOP_PREFIX) {
             self.check_leafnode_sub(slot, account_id, subject);
-        } else if !name.is_some_and(is_router_queue) {
+        } else if !name.is_some_and(is_router_queue) || LinkedStream::parse(name).is_some() {
             self.set_site_interest(slot, subject, name, weight);
         }
     }
 
     /// Sets the weight of a subscription that a site has advertised, or removes it if that is 0.
     pub(super) fn set_site_interest(&mut self, slot: u32, subject: &[u8], queue: Option<&[u8]>, weight: u32) {
+        let queue = self.widen_rollups(slot, subject, queue);
         let narrowed = if weight > 0 { self.narrow_site_sub(slot, subject, queue) } else { Vec::new() };
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let Some(interest) = conn.leaf.as_mut().map(|leaf| &mut leaf.site_interest) else { return };
@@ -89,6 +91,17 @@ impl Engine {
                 0 => self.handle_remote_unsub(slot, None, b"", &narrowed, queue),
                 _ => self.handle_remote_sub(slot, None, b"", &narrowed, queue.map(|name| (name, total))),
             }
+        }
+    }
+
+    /// Returns the queue name for a site's interest. A stream whose subject is narrowed has more than what remains.
+    fn widen_rollups<'q>(&self, slot: u32, filter: &[u8], queue: Option<&'q [u8]>) -> Option<&'q [u8]> {
+        let permissions = self.conns.get(slot).and_then(|conn| conn.admission.permissions.as_deref());
+        match LinkedStream::parse(queue) {
+            Some(LinkedStream::WithRollups) if permissions.is_some_and(|each| !each.can_subscribe(filter, None)) => {
+                Some(LinkedStream::WithWiderRollups.queue())
+            }
+            _ => queue,
         }
     }
 

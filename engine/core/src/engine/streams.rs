@@ -99,7 +99,12 @@ impl Engine {
 
     /// Reports literal interest in a subject, as a member of `queue` if given, now and whenever it changes.
     pub fn watch_interest(&mut self, account: u32, subject: &[u8], queue: Option<&[u8]>, id: u64) {
-        self.router.watch_interest(&mut self.conns, &self.accounts, account, subject, queue, id)
+        self.router.watch_interest(&mut self.conns, &self.accounts, account, (subject, queue), id, false)
+    }
+
+    /// Like `watch_interest`, for a consumer whose deliveries no stream may store.
+    pub fn watch_confined_interest(&mut self, account: u32, subject: &[u8], queue: Option<&[u8]>, id: u64) {
+        self.router.watch_interest(&mut self.conns, &self.accounts, account, (subject, queue), id, true)
     }
 
     /// Sets whether a stream that has subscribed to its subjects answers the publishes that do not fit into its queue.

@@ -148,7 +148,7 @@ impl Engine {
             self.gateways.count_peer_interest(
                 &mut self.conns,
                 &self.accounts,
-                sub.conn,
+                SubRef::new(sub_id, &sub),
                 (sub.account, &sub.subject, sub.queue.as_deref()),
                 false,
             );

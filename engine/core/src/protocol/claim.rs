@@ -20,6 +20,49 @@ pub(crate) const REMOTE_STREAM_QUEUE: &[u8] = b"$NF.CLAIM.STREAM.REMOTE";
 /// With this queue name, a hub tells a leafnode that waits for its streams which subjects an acking stream stores.
 pub(crate) const HUB_STREAM_QUEUE: &[u8] = b"$NF.CLAIM.STREAM.HUB";
 
+/// What a leafnode connection tells of a stream's subject, as the queue name of interest in it. Equal streams of many
+/// leafnodes are thus one subscription, and no names cross the connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkedStream {
+    WithoutRollups,
+    /// A rollup of the whole stream removes only the messages of this subject.
+    WithRollups,
+    /// Such a rollup also removes those of other subjects.
+    WithWiderRollups,
+}
+
+impl LinkedStream {
+    pub(crate) fn parse(queue: Option<&[u8]>) -> Option<Self> {
+        let queue = queue?;
+        [Self::WithoutRollups, Self::WithRollups, Self::WithWiderRollups].into_iter().find(|each| each.queue() == queue)
+    }
+
+    pub(crate) fn queue(self) -> &'static [u8] {
+        match self {
+            Self::WithoutRollups => b"$NF.CLAIM.STREAM.LINKED",
+            Self::WithRollups => b"$NF.CLAIM.STREAM.LINKED_ROLLUPS",
+            Self::WithWiderRollups => b"$NF.CLAIM.STREAM.LINKED_WIDER_ROLLUPS",
+        }
+    }
+
+    /// Returns what to tell of a subscription that announces a stream, in this cluster or behind another connection.
+    pub(crate) fn describing(queue: Option<&[u8]>) -> Option<Self> {
+        let Some((_, details)) = split_announcement(queue) else { return Self::parse(queue) };
+        Some(match details.first() {
+            Some(b'r') => Self::WithRollups,
+            Some(b'R') => Self::WithWiderRollups,
+            _ => Self::WithoutRollups,
+        })
+    }
+
+    pub(crate) fn allows_rollups(self) -> bool {
+        self != Self::WithoutRollups
+    }
+}
+
+/// A stream that has no subjects is announced under this one.
+pub(crate) const NO_SUBJECTS: &[u8] = b"$NF.NO_SUBJECTS";
+
 /// The last token of an announcement's queue name has this many letters, and then the number of the group.
 const LETTERS: usize = 2;
 
@@ -46,7 +89,8 @@ impl<'a> Announcement<'a> {
 /// Splits the last token off the queue name of a subscription that announces a stream's subject.
 pub(crate) fn split_announcement(queue: Option<&[u8]>) -> Option<(&[u8], &[u8])> {
     let queue = queue?;
-    if !queue.starts_with(STREAM_QUEUE_PREFIX) || queue == REMOTE_STREAM_QUEUE || queue == HUB_STREAM_QUEUE {
+    // The names that stand for any stream have only one more token.
+    if !queue.strip_prefix(STREAM_QUEUE_PREFIX)?.contains(&b'.') {
         return None;
     }
     let dot = memchr::memrchr(b'.', queue)?;

@@ -1,7 +1,10 @@
-//! The header that marks a restore whose sender may not write to every stream.
+//! The header that marks a request which a router cannot check completely. It only takes rights away, so nothing needs
+//! to trust it.
 //!
-//! A router cannot see the consumers in an archive. It adds this header instead, and the jetstream_node then refuses a
-//! consumer that would publish on the sender's behalf. The header only takes rights away, so nothing needs to trust it.
+//! - A router cannot see the consumers in an archive. If the sender of a restore may not write to every stream, the
+//!   jetstream_node refuses a consumer that would publish on the sender's behalf.
+//! - A stream on a deliver subject may come later. If the creator of a consumer may not publish there, the consumer
+//!   waits while such a stream exists.
 
 use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 

@@ -19,6 +19,8 @@ pub enum Dialect {
     Leaf,
     /// Lines carry the account and never an origin cluster.
     Gateway,
+    /// Like `Gateway`, but lines on behalf of a leafnode have an origin, as on a route.
+    GatewayWithOrigins,
     /// Lines carry the account.
     RoleLink,
 }
@@ -165,16 +167,17 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Par
         Ok(found) => found,
         Err(outcome) => return outcome,
     };
-    let route = matches!(dialect, Dialect::Route | Dialect::PinnedRoute);
-    let has_account = matches!(dialect, Dialect::Route | Dialect::Gateway | Dialect::RoleLink);
-    let leading = |for_leafnode: bool| LeadingArgs { origin: route && for_leafnode, account: has_account };
+    let has_origins = matches!(dialect, Dialect::Route | Dialect::PinnedRoute | Dialect::GatewayWithOrigins);
+    let is_gateway = matches!(dialect, Dialect::Gateway | Dialect::GatewayWithOrigins);
+    let has_account = is_gateway || matches!(dialect, Dialect::Route | Dialect::RoleLink);
+    let leading = |for_leafnode: bool| LeadingArgs { origin: has_origins && for_leafnode, account: has_account };
     let frame = match verb {
         Verb::LeafMessage | Verb::LeafSubscribe | Verb::LeafUnsubscribe if dialect == Dialect::Gateway => {
             return Parsed::Error(ParseError::UnknownOperation);
         }
         Verb::Message => return parse_message(input, (line, after), (leading(false), false), limits),
         Verb::HeaderMessage => return parse_message(input, (line, after), (leading(false), true), limits),
-        Verb::LeafMessage => return parse_message(input, (line, after), (leading(true), route), limits),
+        Verb::LeafMessage => return parse_message(input, (line, after), (leading(true), has_origins), limits),
         Verb::Subscribe => parse_subscribe(line, leading(false)),
         Verb::Unsubscribe => parse_unsubscribe(line, leading(false)),
         Verb::LeafSubscribe => parse_subscribe(line, leading(true)),
@@ -184,7 +187,7 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Par
         Verb::Pong => Some(Frame::Pong),
         Verb::Info => Some(Frame::Info(line)),
         Verb::Err => Some(Frame::Err(line)),
-        Verb::AccountSubscribe | Verb::AccountUnsubscribe if dialect != Dialect::Gateway => Some(Frame::Ignored),
+        Verb::AccountSubscribe | Verb::AccountUnsubscribe if !is_gateway => Some(Frame::Ignored),
         Verb::AccountSubscribe => parse_account_interest(line, true),
         Verb::AccountUnsubscribe => parse_account_interest(line, false),
         Verb::Control if dialect != Dialect::Leaf => Some(Frame::Control(line)),
@@ -279,7 +282,7 @@ fn parse_reply_and_queues(middle: &[u8]) -> Option<(&[u8], &[u8])> {
 #[inline]
 fn parse_canonical_message<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Option<Parsed<Frame<'a>>> {
     let has_account = match dialect {
-        Dialect::Route | Dialect::Gateway | Dialect::RoleLink => true,
+        Dialect::Route | Dialect::Gateway | Dialect::GatewayWithOrigins | Dialect::RoleLink => true,
         Dialect::PinnedRoute => false,
         Dialect::Leaf => return None,
     };

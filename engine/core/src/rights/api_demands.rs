@@ -44,7 +44,6 @@ fn add_restore(body: &Object<'_>, demands: &mut Vec<Demand>) -> Result<(), Error
     for config in body.get::<Object<'_>>("config")? {
         add_stream(&config, demands)?;
     }
-    // This comes last, because a request that fails only this demand is still published.
     demands.push(Demand::Restore);
     Ok(())
 }
@@ -97,21 +96,24 @@ fn add_source(source: &Object<'_>, letter: &str, demands: &mut Vec<Demand>) -> R
     for consumer in source.get::<Object<'_>>("consumer")? {
         consumers.extend(consumer.texts("name")?);
     }
-    // Checking every pair would take quadratic time.
-    if names.len() > 1 || consumers.len() > 1 {
-        return Err(serde::de::Error::custom("a source repeats its name or its consumer"));
-    }
-    let name = names.pop().unwrap_or_default();
-    demands
-        .push(Demand::Consume { stream: name.clone().into_bytes(), consumer: consumers.pop().map(String::into_bytes) });
+    let mut apis = Vec::new();
     for external in source.get::<Object<'_>>("external")? {
         for prefix in external.texts("deliver")? {
-            demands.push(Demand::Deliver(format!("{prefix}.{letter}._").into_bytes()));
+            demands.push(Demand::DeliverToCopy(format!("{prefix}.{letter}._").into_bytes()));
         }
-        for prefix in external.texts("api")? {
-            demands.push(Demand::AskOrigin(format!("{prefix}.CONSUMER.CREATE.{name}").into_bytes()));
-        }
+        apis.extend(external.texts("api")?);
     }
+    // Checking every combination would take cubic time.
+    if names.len() > 1 || consumers.len() > 1 || apis.len() > 1 {
+        return Err(serde::de::Error::custom("a source repeats its name, its consumer or its API prefix"));
+    }
+    let name = names.pop().unwrap_or_default();
+    let api = apis.pop().map(|prefix| format!("{prefix}."));
+    if let Some(prefix) = &api {
+        demands.push(Demand::AskOrigin(format!("{prefix}CONSUMER.CREATE.{name}").into_bytes()));
+    }
+    let consumer = consumers.pop().map(String::into_bytes);
+    demands.push(Demand::Consume { stream: name.into_bytes(), consumer, api: api.map(String::into_bytes) });
     Ok(())
 }
 

@@ -11,6 +11,8 @@ pub(super) enum Demand {
     Respond(Vec<u8>),
     /// A consumer or a snapshot delivers to this subject.
     Deliver(Vec<u8>),
+    /// The origin of a mirror or source delivers to subjects like this one, through consumers that the stream creates.
+    DeliverToCopy(Vec<u8>),
     /// A stream republishes to the subjects of this filter.
     Republish(Vec<u8>),
     /// The stream that stores the message also writes to this subject.
@@ -21,8 +23,9 @@ pub(super) enum Demand {
     DeadLetters(Vec<u8>),
     /// A mirror or source sends its requests to this subject.
     AskOrigin(Vec<u8>),
-    /// A mirror or source reads this stream, through the named consumer or one of its own.
-    Consume { stream: Vec<u8>, consumer: Option<Vec<u8>> },
+    /// A mirror or source reads this stream, through the named consumer or one of its own. `api` is the prefix of an
+    /// external origin's API.
+    Consume { stream: Vec<u8>, consumer: Option<Vec<u8>>, api: Option<Vec<u8>> },
     /// A stream gets consumers whose settings are in an archive, where a router cannot see them.
     Restore,
 }

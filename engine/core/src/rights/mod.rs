@@ -16,4 +16,4 @@ mod stream_subjects;
 mod withdrawn_subjects;
 
 pub(crate) use self::sender::{Refusal, Sender};
-pub(crate) use self::stream_subjects::{may_hide_stream, StreamSubjects};
+pub(crate) use self::stream_subjects::{may_hide_stream, stores_deliveries, StreamSubjects};

@@ -3,21 +3,23 @@
 use super::api_demands::list_api_demands;
 use super::demands::{list_header_demands, Demand};
 use super::stream_subjects::{
-    announces, announcing_queue, is_catch_all, may_hide_stream, queue_of, Removal, StreamSubjects, NO_SUBJECTS,
+    announces_rollups, announces_work_queue, announcing_queue, is_catch_all, may_hide_stream, queue_of,
+    records_inboxes, stores_deliveries, StreamSubjects, INBOX_PREFIX,
 };
 use crate::accounts::Accounts;
 use crate::connections::{is_reserved, Conn, Connections, Sub, Subscriptions};
 use crate::mqtt::session::Parts;
+use crate::protocol::claim::{LinkedStream, NO_SUBJECTS};
 use crate::protocol::{ConnKind, GatewayReply};
+use crate::role_link::api_interest::LOCAL_API_PREFIX;
 use crate::routing::ack_subject;
 use crate::subjects::reserved::{api_request, is_api, is_consumer_feedback, is_jetstream_subscription};
 use crate::subjects::subject;
 
 /// A check refuses a subject that leads through more service imports than this.
 const SERVICE_IMPORTS_MAX: u32 = 64;
-/// The first token of an inbox starts with this, by the convention of the client libraries.
-const INBOX_PREFIX: &[u8] = b"_INBOX";
 const SERVICE_REPLY_PREFIX: &[u8] = b"_R_.";
+const DELIVER_SETTING: &str = "the deliver subject";
 
 /// Why a message is not published.
 #[derive(Debug)]
@@ -28,8 +30,8 @@ pub(crate) enum Refusal {
     Header(Vec<u8>),
     /// The `setting` of an API request needs the permission to publish to `subject`.
     Request { setting: &'static str, subject: Vec<u8> },
-    /// The sender may not publish to this subject, so its restore must be [confined](crate::protocol::confined_header).
-    Restore(Vec<u8>),
+    /// Like `Request`, but the request may be published if it is [confined](crate::protocol::confined_header).
+    Unconfined { setting: &'static str, subject: Vec<u8> },
     /// The body of an API request cannot be checked.
     InvalidJson(serde_json::Error),
 }
@@ -53,6 +55,11 @@ struct Search {
     /// The subject is meant to lead to the API, and to create the consumer of a mirror or source.
     asks_origin: bool,
     service_imports: u32,
+}
+
+/// Whether a stream with these announcements is known to keep the messages that a source reads.
+fn keeps_messages(announcements: &[&Sub]) -> bool {
+    !announcements.is_empty() && !announcements.iter().any(|sub| announces_work_queue(sub))
 }
 
 /// The checks of whole messages.
@@ -79,13 +86,17 @@ impl Sender<'_> {
         let Some(mappings) = mappings else {
             return self.check_mapped(account, message, message.subject, reply, demands);
         };
+        let mut outcome = Ok(());
         for mapped in mappings.list_destinations(message.subject) {
             // The permissions of a client apply after the mapping, and those of a link or an importer before it.
             let is_checked_after = self.conn.is_client() && account == self.account;
             let checked = if is_checked_after { &mapped } else { message.subject };
-            self.check_mapped(account, Parts { subject: &mapped, ..message }, checked, reply, demands)?;
+            match self.check_mapped(account, Parts { subject: &mapped, ..message }, checked, reply, demands) {
+                unconfined @ Err(Refusal::Unconfined { .. }) => outcome = unconfined,
+                other => other?,
+            }
         }
-        Ok(())
+        outcome
     }
 
     /// `checked` is the form of the message's subject that permissions apply to.
@@ -110,7 +121,7 @@ impl Sender<'_> {
         }
         let Some(request) = api_request(message.subject) else { return Ok(()) };
         self.check_pull(message.subject, reply)?;
-        self.check_api_request(account, checked, request, message.payload)
+        self.check_api_request(account, checked, request, message)
     }
 
     /// A service that is sent a pulled message responds to its ack subject.
@@ -163,6 +174,13 @@ impl Sender<'_> {
         self.subs.for_each_match(entry, subject, |_, sub| {
             if let Some(queue) = announcing_queue(sub) {
                 changed.extend(self.streams.list(self.subs, account, queue).into_iter().map(|each| &*each.subject));
+            } else if let Some(stream) = LinkedStream::parse(sub.queue.as_deref()) {
+                match stream {
+                    _ if self.leads_back(sub) => {}
+                    LinkedStream::WithoutRollups => {}
+                    LinkedStream::WithRollups => changed.push(&sub.subject),
+                    LinkedStream::WithWiderRollups => changed.push(b">"),
+                }
             } else if self.conn.is_client() && self.may_be_remote_stream(sub) {
                 changed.push(&sub.subject);
             }
@@ -173,33 +191,106 @@ impl Sender<'_> {
         }
     }
 
-    fn check_api_request(&self, account: u32, checked: &[u8], request: &[u8], payload: &[u8]) -> Result<(), Refusal> {
+    fn check_api_request(
+        &self,
+        account: u32,
+        checked: &[u8],
+        request: &[u8],
+        message: Parts<'_>,
+    ) -> Result<(), Refusal> {
         // A request that is itself denied gets the usual error.
         if account == self.account && (!self.is_restricted() || !self.permits(checked)) {
             return Ok(());
         }
         let prefix = checked.strip_suffix(request).unwrap_or(b"$JS.API.");
-        for demand in list_api_demands(request, payload).map_err(Refusal::InvalidJson)? {
+        // The streams that this router knows by name say nothing about those of another domain.
+        let is_local = message.subject.starts_with(LOCAL_API_PREFIX);
+        let announcements_of =
+            |stream: &[u8]| if is_local { self.list_announcements(account, stream) } else { Vec::new() };
+        let mut outcome = Ok(());
+        for demand in list_api_demands(request, message.payload).map_err(Refusal::InvalidJson)? {
             let (setting, missing) = match demand {
-                Demand::Deliver(to) => ("the deliver subject", Some(to).filter(|to| !self.may_name(account, to))),
+                Demand::Deliver(to) | Demand::DeliverToCopy(to) if !self.may_name(account, &to) => {
+                    (DELIVER_SETTING, Some(to))
+                }
+                Demand::Deliver(to) if !request.starts_with(b"CONSUMER.") || !self.may_gain_stream(account, &to) => {
+                    continue
+                }
+                // A confined consumer does not notice a stream behind a service import.
+                Demand::Deliver(to) if account == self.account && self.is_imported_service(&to) => {
+                    (DELIVER_SETTING, Some(to))
+                }
+                Demand::Deliver(subject) => {
+                    outcome = Err(Refusal::Unconfined { setting: DELIVER_SETTING, subject });
+                    continue;
+                }
+                // The stream creates its consumers itself, so nothing confines them.
+                Demand::DeliverToCopy(to) if account == self.account && self.conn.is_client() => {
+                    (DELIVER_SETTING, Some(to).filter(|to| self.may_gain_stream(account, to)))
+                }
                 Demand::Republish(filter) if self.republishes_to_itself(account, prefix, &filter) => continue,
                 Demand::Republish(filter) => ("republish", self.find_denied_output(account, filter)),
-                Demand::DeadLetters(name) => ("the dead letter stream", self.find_denied_input(account, prefix, &name)),
-                Demand::AskOrigin(to) => ("the external API", Some(to).filter(|to| !self.may_ask(account, to))),
-                Demand::Consume { stream, consumer } => {
-                    ("the source", self.find_denied_consumer(account, prefix, &stream, consumer.as_deref()))
+                Demand::DeadLetters(name) => {
+                    ("the dead letter stream", self.find_denied_input(account, prefix, &name, announcements_of(&name)))
                 }
-                Demand::Restore => match self.find_denied_update(account, prefix, b"*") {
-                    Some(update) => return Err(Refusal::Restore(update)),
-                    None => continue,
-                },
-                Demand::Respond(_) | Demand::Schedule(_) | Demand::RollUpAll => continue,
+                Demand::AskOrigin(to) => ("the external API", Some(to).filter(|to| !self.may_ask(account, to))),
+                Demand::Consume { stream, consumer: None, api: None } if keeps_messages(&announcements_of(&stream)) => {
+                    continue
+                }
+                // An account that exports the update of all its streams has given their settings away.
+                Demand::Consume { .. }
+                    if account != self.account && self.find_denied_update(account, prefix, b"*").is_none() =>
+                {
+                    continue
+                }
+                Demand::Consume { stream, consumer, api } => {
+                    let api_prefix = api.as_deref().unwrap_or(prefix);
+                    ("the source", self.find_denied_consumer(account, api_prefix, &stream, consumer.as_deref()))
+                }
+                Demand::Restore => {
+                    if let Some(subject) = self.find_denied_update(account, prefix, b"*") {
+                        outcome = Err(Refusal::Unconfined { setting: "this restore", subject });
+                    }
+                    continue;
+                }
+                Demand::DeliverToCopy(_) | Demand::Respond(_) | Demand::Schedule(_) | Demand::RollUpAll => continue,
             };
             if let Some(subject) = missing {
                 return Err(Refusal::Request { setting, subject });
             }
         }
-        Ok(())
+        outcome
+    }
+
+    /// Whether a deliver subject that the sender may name now could get a stream that the sender may not write to.
+    fn may_gain_stream(&self, account: u32, subject: &[u8]) -> bool {
+        // Other connections carry requests that their first router has checked, or those of the server itself.
+        let is_first = self.conn.is_client() || self.conn.kind.is_leaf();
+        if !is_first || subject.starts_with(INBOX_PREFIX) || self.may_publish(account, subject) {
+            return false;
+        }
+        // A stream that stores it already is one that the sender may write to, under another subject.
+        let is_stored = |to: &Vec<u8>| stores_deliveries(self.accounts, self.subs, account, to, true);
+        !self.list_destinations(account, subject).iter().any(is_stored)
+    }
+
+    fn is_imported_service(&self, subject: &[u8]) -> bool {
+        let imported = self.accounts.get(self.account).and_then(|entry| entry.imported.as_ref());
+        let Some(imported) = imported else { return false };
+        let mut is_imported = false;
+        for to in self.list_destinations(self.account, subject) {
+            imported.services.for_each_match(&to, |found| is_imported |= !found.is_empty());
+        }
+        is_imported
+    }
+
+    /// Returns the subjects that mappings turn a subject into, or else that subject.
+    fn list_destinations(&self, account: u32, subject: &[u8]) -> Vec<Vec<u8>> {
+        let mappings = self.accounts.get(account).and_then(|entry| entry.mappings.as_deref());
+        match mappings.filter(|mappings| mappings.matches(subject)) {
+            Some(mappings) => mappings.list_destinations(subject),
+            None => vec![subject.to_vec()],
+        }
     }
 
     /// Whether the sender can write to all streams of another account, and imports `filter` from it as a stream.
@@ -228,8 +319,13 @@ impl Sender<'_> {
     }
 
     /// Returns a subject of the stream that the sender may not publish to.
-    fn find_denied_input(&self, account: u32, api_prefix: &[u8], stream: &[u8]) -> Option<Vec<u8>> {
-        let mut announcements = self.list_announcements(account, stream);
+    fn find_denied_input(
+        &self,
+        account: u32,
+        api_prefix: &[u8],
+        stream: &[u8],
+        mut announcements: Vec<&Sub>,
+    ) -> Option<Vec<u8>> {
         announcements.retain(|sub| *sub.subject != *NO_SUBJECTS);
         let denied_update = self.find_denied_update(account, api_prefix, stream);
         // An account that exports the stream's update has given the stream away.
@@ -239,7 +335,8 @@ impl Sender<'_> {
         announcements.into_iter().find(|sub| !self.may_publish(account, &sub.subject)).map(|sub| sub.subject.to_vec())
     }
 
-    /// A source takes messages from others if it reads a work queue, or through a consumer that exists.
+    /// A source takes messages from others if it reads a work queue, or through a consumer that exists. Returns the
+    /// subject that its sender then lacks.
     fn find_denied_consumer(
         &self,
         account: u32,
@@ -247,14 +344,23 @@ impl Sender<'_> {
         stream: &[u8],
         consumer: Option<&[u8]>,
     ) -> Option<Vec<u8>> {
-        let announcements = self.list_announcements(account, stream);
-        let is_work_queue = announcements.first().is_some_and(|origin| announces(origin, Removal::Ack));
-        if consumer.is_none() && !is_work_queue {
-            return None;
-        }
         self.find_denied_update(account, api_prefix, stream)?;
         let create = [api_prefix, b"CONSUMER.CREATE.", stream, b".", consumer.unwrap_or(b"*")].concat();
-        Some(create).filter(|create| !self.may_publish(account, create))
+        if self.may_publish(account, &create) || self.serves_origin(account, &create) {
+            return None;
+        }
+        // A prefix may name this server's own domain, and a client's permissions apply after that mapping.
+        let is_allowed = |mapped: &Vec<u8>| self.conn.is_client() && self.may_publish(account, mapped);
+        Some(create).filter(|create| !self.list_destinations(account, create).iter().all(is_allowed))
+    }
+
+    /// Whether the sender is a leafnode connection behind which this API request would be answered.
+    fn serves_origin(&self, account: u32, request: &[u8]) -> bool {
+        let Some(entry) = self.accounts.get(account).filter(|_| self.conn.kind.is_leaf()) else { return false };
+        let permissions = self.conn.admission.permissions.as_deref();
+        !request.starts_with(LOCAL_API_PREFIX)
+            && permissions.is_none_or(|permissions| permissions.leafnode_can_receive(request))
+            && self.subs.any_match(entry, request, |sub| self.leads_back(sub) && is_api(&sub.subject))
     }
 
     fn list_announcements(&self, account: u32, stream: &[u8]) -> Vec<&Sub> {
@@ -321,8 +427,9 @@ impl Sender<'_> {
             return true;
         }
         let Some(entry) = self.accounts.get(account) else { return true };
-        !self.subs.any_match(entry, subject, |sub| announces(sub, Removal::Rollup))
-            || self.check_rollup(account, subject).is_ok()
+        let is_own_client = self.conn.is_client() && account == self.account;
+        let may_roll_up = |sub: &Sub| announces_rollups(sub) || (is_own_client && self.may_be_remote_stream(sub));
+        !self.subs.any_match(entry, subject, may_roll_up) || self.check_rollup(account, subject).is_ok()
     }
 
     /// Whether a message on `subject` changes nothing, in this account and in those that imports take it to.
@@ -371,8 +478,7 @@ impl Sender<'_> {
             if is_consumer_feedback(subject) && is_jetstream_subscription(&sub.subject) {
                 return true;
             }
-            // A stream on `>` or `_INBOX.>` is meant to record responses. One on `*.orders` is not.
-            if is_inbox && (!sub.subject.starts_with(b"*") || is_catch_all(&sub.subject)) {
+            if is_inbox && records_inboxes(&sub.subject) {
                 return false;
             }
             announcing_queue(sub).is_some() || self.may_be_remote_stream(sub)

@@ -5,22 +5,16 @@
 use std::collections::BTreeSet;
 
 use super::withdrawn_subjects::WithdrawnSubjects;
+use crate::accounts::Accounts;
 use crate::connections::{Conn, Sub, Subscriptions};
-use crate::protocol::claim::{split_announcement, HUB_STREAM_QUEUE, REMOTE_STREAM_QUEUE, STREAM_QUEUE_PREFIX};
+use crate::protocol::claim::{
+    split_announcement, LinkedStream, HUB_STREAM_QUEUE, REMOTE_STREAM_QUEUE, STREAM_QUEUE_PREFIX,
+};
 use crate::protocol::ConnKind;
 use crate::subjects::subject;
 
-/// A work queue that has no subjects is announced under this one.
-pub(super) const NO_SUBJECTS: &[u8] = b"$NF.NO_SUBJECTS";
-
-/// A letter in the last token of an announcement's queue name, which says what else can remove the stream's messages.
-#[derive(Debug, Clone, Copy)]
-#[repr(u8)]
-pub(super) enum Removal {
-    Rollup = b'r',
-    /// The stream is a work queue.
-    Ack = b'w',
-}
+/// The first token of an inbox starts with this, by the convention of the client libraries.
+pub(super) const INBOX_PREFIX: &[u8] = b"_INBOX";
 
 #[derive(Debug, Default)]
 pub(crate) struct StreamSubjects {
@@ -42,18 +36,52 @@ pub(super) fn queue_of(stream: &[u8], account_name: &[u8]) -> Vec<u8> {
     [STREAM_QUEUE_PREFIX, stream, b".", account_name].concat()
 }
 
-/// Whether `sub` announces a stream that removes messages in this way.
-pub(super) fn announces(sub: &Sub, removal: Removal) -> bool {
-    split_announcement(sub.queue.as_deref()).is_some_and(|(_, details)| details.contains(&(removal as u8)))
+pub(super) fn announces_work_queue(sub: &Sub) -> bool {
+    split_announcement(sub.queue.as_deref()).is_some_and(|(_, details)| details.contains(&b'w'))
 }
 
-/// Whether interest may be that of a stream which nothing announces. It is that of `conn`, or of a leafnode behind it.
+/// Whether `sub` announces a stream that allows rollups, in this cluster or behind a link.
+pub(super) fn announces_rollups(sub: &Sub) -> bool {
+    LinkedStream::describing(sub.queue.as_deref()).is_some_and(LinkedStream::allows_rollups)
+}
+
+/// Whether a stream on this filter is meant to record inboxes. One on `>` or `_INBOX.>` is, and one on `*.orders` is not.
+pub(super) fn records_inboxes(filter: &[u8]) -> bool {
+    !filter.starts_with(b"*") || is_catch_all(filter)
+}
+
+/// Whether a stream would store a consumer's deliveries on `subject`, although the consumer's creator may not write to it.
+/// `is_confined` says that the creator could not publish to that subject.
+pub(crate) fn stores_deliveries(
+    accounts: &Accounts,
+    subs: &Subscriptions,
+    account: u32,
+    subject: &[u8],
+    is_confined: bool,
+) -> bool {
+    let is_inbox = subject.starts_with(INBOX_PREFIX);
+    if !is_confined && !is_inbox {
+        return false;
+    }
+    let stores = |sub: &Sub| {
+        LinkedStream::describing(sub.queue.as_deref()).is_some() && !(is_inbox && records_inboxes(&sub.subject))
+    };
+    let is_stored_in =
+        |account, subject: &[u8]| accounts.get(account).is_some_and(|entry| subs.any_match(entry, subject, stores));
+    let mut is_stored = is_stored_in(account, subject);
+    if is_confined {
+        accounts.for_each_importer(account, subject, |importer, local| is_stored |= is_stored_in(importer, local));
+    }
+    is_stored
+}
+
+/// Whether interest may be that of a stream which is not announced by name. It is that of `conn`, or of a leafnode behind it.
 pub(crate) fn may_hide_stream(conn: &Conn, is_from_leafnode: bool, filter: &[u8], queue: Option<&[u8]>) -> bool {
     if let Some(queue) = queue {
         // No stream is in a queue group.
-        return queue == REMOTE_STREAM_QUEUE;
+        return queue == REMOTE_STREAM_QUEUE || LinkedStream::parse(Some(queue)).is_some();
     }
-    // A gateway does not say which interest comes from its leafnodes.
+    // The mappings and imports on the other side may lead to a stream too.
     let is_foreign_node = conn.kind == ConnKind::Route && conn.admission.jetstream && !conn.follows_claims();
     let is_unmarked = conn.kind.is_leaf() || conn.kind.is_gateway() || is_from_leafnode || is_foreign_node;
     // A subscriber of everything is far more often a person who watches.

@@ -16,8 +16,9 @@ pub(crate) struct Address<'a> {
 pub(super) enum Control<'a> {
     /// To the router: the next consumer delivery has this id, and the following ones count up from it.
     Sequence { id: u64 },
-    /// To the router: report literal interest in a deliver subject, now and whenever it changes.
-    Watch { id: u64, address: Address<'a> },
+    /// To the router: report literal interest in a deliver subject, now and whenever it changes. For a consumer that
+    /// `is_confined`, a subject that a stream stores has none.
+    Watch { id: u64, address: Address<'a>, is_confined: bool },
     /// To the router: cancel a watch.
     Unwatch { id: u64 },
     /// To the router: report if a waiting pull request's inbox loses interest in the next few seconds.
@@ -55,7 +56,9 @@ impl<'a> Control<'a> {
         let (verb, id) = (tokens.next()?, parse_number(tokens.next()?)?);
         Some(match verb {
             b"SEQ" => Self::Sequence { id },
-            b"WATCH" => Self::Watch { id, address: parse_address(tokens)? },
+            b"WATCH" | b"WATCHCONFINED" => {
+                Self::Watch { id, address: parse_address(tokens)?, is_confined: verb != b"WATCH" }
+            }
             b"UNWATCH" => Self::Unwatch { id },
             b"PROBE" | b"AWAITINBOX" => Self::Probe { id, address: parse_address(tokens)?, was_gone: verb != b"PROBE" },
             b"ORPHANS" => Self::Orphans { id },
@@ -74,7 +77,9 @@ impl<'a> Control<'a> {
         let tokens = |address: Address<'a>| [Some(address.account), Some(address.subject), address.queue];
         let (verb, id, arguments) = match self {
             Self::Sequence { id } => ("SEQ", id, [None; 3]),
-            Self::Watch { id, address } => ("WATCH", id, tokens(address)),
+            Self::Watch { id, address, is_confined } => {
+                (if is_confined { "WATCHCONFINED" } else { "WATCH" }, id, tokens(address))
+            }
             Self::Unwatch { id } => ("UNWATCH", id, [None; 3]),
             Self::Probe { id, address, was_gone } => {
                 (if was_gone { "AWAITINBOX" } else { "PROBE" }, id, tokens(address))
@@ -163,7 +168,8 @@ mod tests {
         let address = Address { account: b"A", subject: b"a.b", queue: None };
         for control in [
             Control::Sequence { id: u64::MAX },
-            Control::Watch { id: 1, address: Address { queue: Some(b"q"), ..address } },
+            Control::Watch { id: 1, address: Address { queue: Some(b"q"), ..address }, is_confined: false },
+            Control::Watch { id: 1, address, is_confined: true },
             Control::Unwatch { id: 2 },
             Control::Probe { id: 3, address, was_gone: false },
             Control::Probe { id: 3, address, was_gone: true },

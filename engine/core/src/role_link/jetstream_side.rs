@@ -336,14 +336,14 @@ impl RouterLink {
         conns: &mut Connections,
         accounts: &Accounts,
         account: u32,
-        subject: &[u8],
-        queue: Option<&[u8]>,
+        (subject, queue): (&[u8], Option<&[u8]>),
         id: u64,
+        is_confined: bool,
     ) {
         let Some(address) = address_of(accounts, account, subject, queue) else {
             return self.report_interest(conns, id, false);
         };
-        let line = Control::Watch { id, address }.encode();
+        let line = Control::Watch { id, address, is_confined }.encode();
         self.send_to_router(conns, &line);
         self.watches.insert(id, line);
     }

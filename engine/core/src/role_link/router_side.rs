@@ -127,6 +127,7 @@ impl JetStreamLink {
             account: address.account.into(),
             subject: address.subject.into(),
             queue: address.queue.map(Into::into),
+            is_confined: false,
             destination: None,
             interested,
             expires_ns,
@@ -134,7 +135,9 @@ impl JetStreamLink {
         let watches = &mut self.watches;
         match Control::parse(line) {
             Some(Control::Sequence { id }) => self.next_delivery = id,
-            Some(Control::Watch { id, address }) => watches.insert(Key::of_watch(id), watch(address, None, None)),
+            Some(Control::Watch { id, address, is_confined }) => {
+                watches.insert(Key::of_watch(id), Watch { is_confined, ..watch(address, None, None) })
+            }
             Some(Control::Unwatch { id }) => drop(watches.remove(&Key::of_watch(id))),
             Some(Control::Probe { id, address, was_gone }) => {
                 let key = Key::Inbox(id, address.subject.into());

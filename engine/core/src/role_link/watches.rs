@@ -46,6 +46,8 @@ pub(crate) struct Watch {
     pub account: Box<[u8]>,
     pub subject: Box<[u8]>,
     pub queue: Option<Box<[u8]>>,
+    /// The creator of the consumer could not publish to its deliver subject.
+    pub is_confined: bool,
     /// `None` if the account is unknown or the subject cannot be resolved.
     pub destination: Option<Destination>,
     /// The result of the last check; `None` before the first.

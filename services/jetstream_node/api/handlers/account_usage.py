@@ -109,7 +109,11 @@ def prepare_account_info(account: Account, usage: AccountUsage, *, domain: str) 
         tiers = Raw(encode_json(by_name))
 
     def encode() -> bytes:
-        api = ApiStats(level=API_LEVEL, total=account.requests, errors=account.errors)
+        total, errors = account.requests, account.errors
+        for counts in account.counts_by_peer.values():
+            total += counts.requests
+            errors += counts.errors
+        api = ApiStats(level=API_LEVEL, total=total, errors=errors)
         details = AccountDetails(domain=domain, api=api, tiers=tiers, unreported_streams=unreported)
         return merge_objects(totals, encode_json(details))
 

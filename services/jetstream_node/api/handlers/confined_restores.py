@@ -14,14 +14,13 @@ from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import TARGET_KEY
 
-_HEADER: Final = b"\r\nNatsfleet-Confined: "
 _INBOX_PREFIX: Final = "_INBOX"
 _FORBIDDEN: Final = 403
 
 
 def check_restored_consumer(request: Request, config: ConsumerConfig) -> None:
     """Raise ApiError if the sender of a restore may not create this consumer."""
-    if _HEADER not in request.headers:
+    if not request.is_confined:
         return
     if TARGET_KEY in config.metadata:
         setting = "dead letters"
@@ -34,7 +33,7 @@ def check_restored_consumer(request: Request, config: ConsumerConfig) -> None:
 
 def check_restored_letters(request: Request) -> None:
     """Raise ApiError if the sender of a restore may not add dead letters, which can be for any stream."""
-    if _HEADER in request.headers:
+    if request.is_confined:
         raise _build_refusal("dead letters")
 
 

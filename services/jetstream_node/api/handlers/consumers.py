@@ -14,6 +14,7 @@ from services.jetstream_node.api.handlers.metadata_check import MetadataCheck, U
 from services.jetstream_node.api.handlers.request import Payload, Request, WithHeaders
 from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
 from services.jetstream_node.consumers import sourcing, validation
+from services.jetstream_node.consumers.confinement import is_confined, set_confined
 from services.jetstream_node.consumers.defaults import has_default_lifetime
 from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
@@ -142,7 +143,7 @@ class ConsumerHandlers:
         return params
 
     def _normalize(self, request: Request, params: bodies.CreateConsumer, *, has_waited: bool = False) -> _Wanted:
-        config = params.config
+        config = set_confined(params.config, confined=request.is_confined)
         if config.num_replicas > 1 and (self._settings.standalone or config.direct):
             raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
         account, stream = request.account, request.stream()
@@ -216,7 +217,8 @@ class ConsumerHandlers:
             request.read_scope.check_consumer(each, stream.config)
         # Like nats-server, a cluster accepts any identical request, which may be a repeat after a lost response.
         is_exclusive = self._settings.standalone and has_default_lifetime(params.config, config, stream.config)
-        if params.action == "create" and (is_exclusive or existing.config != config):
+        is_repeat = set_confined(existing.config, confined=is_confined(config)) == config
+        if params.action == "create" and (is_exclusive or not is_repeat):
             raise ApiError(ErrorCode.CONSUMER_EXISTS)
         is_redirected = existing.config.deliver_subject != config.deliver_subject
         bound = is_redirected and (await self._query_with_interest(account, stream, existing)).push_bound

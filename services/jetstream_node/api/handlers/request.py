@@ -21,6 +21,7 @@ from services.shared.wire.times import rfc3339
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
 
 _NAME: Final = b"nats-request-info"
+_CONFINED: Final = b"\r\nNatsfleet-Confined: "
 _REQUESTER: Final = b"\r\nNatsfleet-Requester: "
 
 
@@ -69,6 +70,11 @@ class Request(Struct, frozen=True, kw_only=True):
     def now(self) -> str:
         """The request time in RFC 3339 format."""
         return rfc3339(self.now_ns)
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether the sender's router could not check all that the request may have the server publish."""
+        return _CONFINED in self.headers
 
     @property
     def read_scope(self) -> ReadScope:

@@ -25,7 +25,9 @@ def build_pool_config(
         return PoolConfig(accounts=frozenset(accounts))
     system = (system_account,) if system_account is not None else ()
     pinned = dict.fromkeys(name for name in (*cluster.accounts, *system) if name in accounts)
-    return PoolConfig(size=cluster.pool_size, pinned=pinned.keys(), accounts=frozenset(accounts))
+    return PoolConfig(
+        size=cluster.pool_size, pinned=pinned.keys(), accounts=frozenset(accounts), system_account=system_account
+    )
 
 
 def register_accounts(

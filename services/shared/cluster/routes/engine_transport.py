@@ -138,6 +138,10 @@ class EngineRouteTransport:
         """Send a protocol line."""
         self._engine.send_to_peer(cid, line)
 
+    def set_pooled_pin(self, cid: int, account: str, *, is_pooled: bool) -> None:
+        """Set whether this route of the pool carries a pinned account."""
+        self._engine.set_pooled_pin(cid, self._numbers.number(account), is_pooled)
+
     def forget_interest(self, cid: int, account: str) -> None:
         """Clear the peer's interest in `account` on this route."""
         self._engine.remove_remote_interest(cid, account)

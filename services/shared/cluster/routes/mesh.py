@@ -99,6 +99,10 @@ class Mesh:
         return self._local.cluster
 
     @property
+    def pool_config(self) -> PoolConfig:
+        return self._pool_config
+
+    @property
     def peers(self) -> tuple[Peer, ...]:
         """All established routes."""
         return tuple(self._peers.values())

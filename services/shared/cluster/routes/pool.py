@@ -49,12 +49,13 @@ class Rejection(Struct, frozen=True, kw_only=True):
 class PoolConfig(Struct, frozen=True, kw_only=True):
     """The routes to open per peer: `size` pooled routes and one for each `pinned` account.
 
-    A `size` of 0 disables pooling. `accounts` lists all local accounts.
+    A `size` of 0 disables pooling. `accounts` lists all local accounts. Every server with a pool pins the `system_account`.
     """
 
     size: int = 0
     pinned: Collection[str] = ()
     accounts: Container[str] = frozenset()
+    system_account: str | None = None
 
     def slot_of(self, account: str) -> int | None:
         """Return the account's slot, or None if it has a dedicated route."""

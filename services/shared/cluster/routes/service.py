@@ -39,6 +39,7 @@ from services.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Dro
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.pool import PoolConfig, Rejection, RouteKey
 from services.shared.cluster.routes.pool_connector import PoolConnector
+from services.shared.cluster.routes.pooled_pins import PooledPins
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLineError, parse_info
 from services.shared.cluster.routes.raft_connections import RaftConnections
 from services.shared.cluster.routes.reload import diff_routes
@@ -89,6 +90,7 @@ class RouteService:
         self._log = log
         self._advertised = mesh.advertised_cluster
         self._pool_connector = PoolConnector(mesh)
+        self._pooled_pins = PooledPins(mesh, transport)
         self.raft = RaftConnections(mesh, self._pool_connector, log)
         self.dialer = RouteDialer(
             mesh, settings, pool_connector=self._pool_connector, raft=self.raft, register=self._register, log=log
@@ -130,6 +132,7 @@ class RouteService:
         peer = self.mesh.leave(cid)
         if peer is None:
             return False
+        self._pooled_pins.on_left(peer)
         self._notify_gateways(peer.info.server_id)
         prefix = _prefix(peer)
         if detail:
@@ -171,6 +174,7 @@ class RouteService:
             if peer.url in change.removed:
                 self._log.info(f"Removed route nats://{parse_route_url(peer.url).address}")
         self._apply([*change.drops, *self.mesh.reload(local, pool_config)])
+        self._pooled_pins.on_reload()
         self._transport.set_compression([peer.cid for peer in self.mesh.peers], settings.options.compression)
         for peer in change.recheck:
             self._nursery.start_soon(self._reauthenticate, peer)
@@ -281,6 +285,7 @@ class RouteService:
             key = self.mesh.account_scope(established.info, established.key)
             fd, layers = link.stream.detach(established.rest)
             self._transport.hand_over(fd, layers, key, peer, headers=established.headers)
+            self._pooled_pins.on_joined(peer, self._nursery)
             self._notify_gateways(established.info.server_id)
             self._apply(actions)
             self._pool_connector.notify()

@@ -2,14 +2,17 @@
 //!
 //! Interest is cluster-wide, and each server counts once. Gateways are notified only when a count changes to or from
 //! zero; queue weights are not propagated. A new inbound gateway receives the full interest of every account between
-//! start and complete commands, which puts it in interest-only mode.
+//! start and complete commands, which puts it in interest-only mode. Another natsfleet gets the interest of leafnodes
+//! apart from the rest, so that it can keep that from its isolated leafnodes.
 
 use std::collections::BTreeSet;
 
 use crate::accounts::{Account, Accounts};
 use crate::cluster::gateways::Gateways;
-use crate::cluster::interest::{adjust_count, interest_key, push_interest, split_interest, InterestRef};
+use crate::cluster::interest::{interest_key, push_interest, split_interest, InterestRef, SubRef};
+use crate::cluster::leafnodes::NO_CLUSTER;
 use crate::collections::budget::Budget;
+use crate::collections::split_map::SplitMap;
 use crate::connections::{Conn, Connections};
 use crate::protocol::claim::is_claim;
 use crate::protocol::ConnKind;
@@ -18,6 +21,40 @@ use crate::subjects::reserved::THROTTLE_QUEUE;
 const START: u8 = b'2';
 const COMPLETE: u8 = b'3';
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// The interest of one account, by `interest_key`.
+pub(super) type ClusterInterest = SplitMap<Box<[u8]>, Holders>;
+
+/// How many servers have interest in a subject.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Holders {
+    own: u32,
+    for_leafnodes: u32,
+}
+
+impl Holders {
+    const NONE: Self = Self { own: 0, for_leafnodes: 0 };
+
+    /// Returns whether a gateway knows of the interest without an origin, and with that of a leafnode.
+    fn seen_by(self, conn: &Conn) -> (bool, bool) {
+        match conn.admission.origin_support.unclustered {
+            true => (self.own > 0, self.for_leafnodes > 0),
+            false => (self != Self::NONE, false),
+        }
+    }
+}
+
+/// Encodes the lines that tell a gateway of a change from `before` to `after`.
+fn push_change(out: &mut Vec<u8>, conn: &Conn, account: &Account, key: &[u8], before: Holders, after: Holders) {
+    let (had_own, had_leafnodes) = before.seen_by(conn);
+    let (has_own, has_leafnodes) = after.seen_by(conn);
+    if has_own != had_own {
+        push_interest(out, b"RS", [&*account.name], split_interest(key), has_own.into());
+    }
+    if has_leafnodes != had_leafnodes {
+        push_interest(out, b"LS", [NO_CLUSTER, &*account.name], split_interest(key), has_leafnodes.into());
+    }
+}
 
 /// Where the sending of all interest to an inbound gateway continues.
 #[derive(Debug, Default)]
@@ -36,6 +73,7 @@ impl Gateways {
         conns: &mut Connections,
         accounts: &Accounts,
         (account_id, subject, queue): InterestRef<'_>,
+        is_leafnode: bool,
         added: bool,
     ) {
         if !conns.settings().gateways {
@@ -46,29 +84,40 @@ impl Gateways {
             return;
         };
         let Some(counts) = self.interest.get_mut(account_id as usize) else { return };
-        let (before, count) = adjust_count(counts, &interest_key(subject, queue), if added { 1 } else { -1 });
-        if count != before && (count == 0 || before == 0) && !account.name.is_empty() {
+        let key = interest_key(subject, queue);
+        let before = counts.get(key.as_slice()).copied().unwrap_or_default();
+        let mut after = before;
+        let count = if is_leafnode { &mut after.for_leafnodes } else { &mut after.own };
+        *count = count.saturating_add_signed(if added { 1 } else { -1 });
+        match counts.get_mut(key.as_slice()) {
+            _ if after == before => return,
+            Some(_) if after == Holders::NONE => _ = counts.remove(key.as_slice()),
+            Some(known) => *known = after,
+            None => _ = counts.insert(key.as_slice().into(), after),
+        }
+        for &slot in self.inbound.iter().filter(|_| !account.name.is_empty()) {
+            let Some(conn) = conns.get(slot).filter(|conn| accepts_interest(conn, account, subject, queue)) else {
+                continue;
+            };
             let mut line = Vec::new();
-            push_interest(&mut line, b"RS", [&*account.name], (subject, queue), count.min(1));
-            for &slot in &self.inbound {
-                if conns.get(slot).is_some_and(|conn| accepts_interest(conn, account, subject, queue)) {
-                    conns.send_interest(slot, &line);
-                }
+            push_change(&mut line, conn, account, &key, before, after);
+            if !line.is_empty() {
+                conns.send_interest(slot, &line);
             }
         }
     }
 
-    /// Updates cluster-wide interest if the connection in `slot` is a route.
+    /// Updates cluster-wide interest if the subscription is that of a route.
     pub(crate) fn count_peer_interest(
         &mut self,
         conns: &mut Connections,
         accounts: &Accounts,
-        slot: u32,
+        sub: SubRef,
         interest: InterestRef<'_>,
         added: bool,
     ) {
-        if conns.get(slot).is_some_and(|conn| conn.kind.is_route()) {
-            self.count_cluster_interest(conns, accounts, interest, added);
+        if conns.get(sub.slot).is_some_and(|conn| conn.kind.is_route()) {
+            self.count_cluster_interest(conns, accounts, interest, sub.origin.is_some(), added);
         }
     }
 
@@ -95,9 +144,9 @@ impl Gateways {
             }
         }
         for (account_id, key) in cursor.claims.iter().filter(|_| is_finished) {
-            let is_current = self.interest.get(*account_id as usize).is_some_and(|counts| counts.contains_key(key));
-            if let Some(account) = accounts.get(*account_id).filter(|_| is_current) {
-                push_interest(&mut lines, b"RS", [&*account.name], split_interest(key), 1);
+            let holders = self.interest.get(*account_id as usize).and_then(|counts| counts.get(key));
+            if let Some((account, &holders)) = accounts.get(*account_id).zip(holders) {
+                push_change(&mut lines, conn, account, key, Holders::NONE, holders);
             }
         }
         if !lines.is_empty() {
@@ -126,11 +175,11 @@ impl Gateways {
         let Some(part) = part else { return false };
         cursor.part += 1;
         budget.spend(part.len() + 1);
-        for (key, _) in part {
+        for (key, &holders) in part {
             let (subject, queue) = split_interest(key);
             match queue.is_none() == cursor.has_sent_queues && accepts_interest(conn, account, subject, queue) {
                 true if is_claim(queue) => drop(cursor.claims.insert((cursor.account, key.clone()))),
-                true => push_interest(out, b"RS", [&*account.name], (subject, queue), 1),
+                true => push_change(out, conn, account, key, Holders::NONE, holders),
                 false => {}
             }
         }

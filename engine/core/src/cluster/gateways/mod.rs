@@ -8,9 +8,9 @@
 mod interest;
 mod replies;
 
+use self::interest::ClusterInterest;
 pub(crate) use self::interest::GatewayCursor;
 use crate::accounts::Accounts;
-use crate::cluster::interest::InterestCounts;
 use crate::collections::hash::seeded_state;
 use crate::connections::{Connections, GatewayPhase, GatewayState};
 use crate::protocol::ConnKind;
@@ -25,13 +25,13 @@ pub(crate) struct Gateways {
     outbound: Vec<u32>,
     inbound: Vec<u32>,
     /// Cluster-wide interest, indexed by account ID. Each interested server counts once.
-    interest: Vec<InterestCounts>,
+    interest: Vec<ClusterInterest>,
 }
 
 impl Gateways {
     /// Extends the per-account state. Call once for each new account, in ID order.
     pub(crate) fn add_account(&mut self, seed: u64) {
-        self.interest.push(InterestCounts::with_hasher(seeded_state(seed)));
+        self.interest.push(ClusterInterest::with_hasher(seeded_state(seed)));
     }
 
     #[inline]

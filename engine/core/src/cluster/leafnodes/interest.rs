@@ -3,6 +3,7 @@
 //! An account with such connections has one table of its interest by [source](super::sources), which they all share.
 //! A connection is notified of the first and last subscription that it gets on a subject, and of queue weight changes.
 //! It also gets mapping sources, service imports, the loop detection subject and, with gateways, `_GR_.>`.
+//! Another natsfleet is told which subjects streams store, as far as the connection's permissions let it send to them.
 //! An enrolled site gets only the loop detection subject and what overlaps its publish allow list.
 
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ use crate::collections::budget::Budget;
 use crate::collections::hash::seeded_state;
 use crate::collections::split_map::SplitMap;
 use crate::connections::{Conn, Connections, Subscriptions};
-use crate::protocol::claim::{Announcement, HUB_STREAM_QUEUE};
+use crate::protocol::claim::{Announcement, LinkedStream, HUB_STREAM_QUEUE, NO_SUBJECTS};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
 use crate::subjects::permissions::Permissions;
 
@@ -69,12 +70,12 @@ impl LeafnodeInterest {
         }
         let Some(sources) = self.sources.get_mut(key) else { return fanout };
         let delta = sources.adjust(source, delta);
-        let (totals, is_queue, mut line) = (sources.totals(), queue.is_some(), Vec::new());
+        let (totals, has_weight, mut line) = (sources.totals(), has_weight(queue), Vec::new());
         for &slot in ordinary.iter().chain(&sites).filter(|_| delta != 0) {
             let Some(conn) = conns.get(slot) else { continue };
             let receiver = Receiver::new(slot, conn);
             let Some(weight) = receiver.gets(source).then(|| totals.weight_for(receiver)) else { continue };
-            if (is_queue || weight == 0 || weight as i64 == delta) && permits_interest(hub_permissions(conn), key) {
+            if (has_weight || weight == 0 || weight as i64 == delta) && is_told(conn, hub_permissions(conn), key) {
                 line.clear();
                 push_line(&mut line, key, weight);
                 match ordinary.len() + sites.len() > FEW_CONNECTIONS {
@@ -113,7 +114,7 @@ impl LeafnodeInterest {
             let own = (sub.account == account_id).then_some((owner, &*sub.subject));
             let imported = imported.iter().filter(|(to, _)| *to == account_id && propagates_to_exporters(owner.kind));
             for (owner, subject) in own.into_iter().chain(imported.map(|(_, it)| (owner.in_exporter(), &it[..]))) {
-                if let Some((source, key)) = find_entry(owner, account, subject, sub.queue.as_deref()) {
+                for (source, key) in list_entries(owner, account, subject, sub.queue.as_deref()) {
                     self.adjust(conns, source, &key, sub.weight.max(1).into());
                 }
             }
@@ -143,8 +144,10 @@ impl Leafnodes {
         let Some(AccountLeafnodes { interest: Some(table), .. }) = self.by_account.get_mut(account_id as usize) else {
             return;
         };
-        let entry = find_entry(owner, accounts.get(account_id), subject, queue);
-        if let Some((source, key)) = entry.filter(|_| owner.sub_id < table.counted_below) {
+        if owner.sub_id >= table.counted_below {
+            return;
+        }
+        for (source, key) in list_entries(owner, accounts.get(account_id), subject, queue) {
             self.fanout += table.adjust(conns, source, &key, delta);
         }
     }
@@ -178,7 +181,7 @@ impl Leafnodes {
                     continue;
                 }
                 let weight = sources.totals().weight_for(receiver);
-                if weight > 0 && permits_interest(hub_permissions(conn), key) {
+                if weight > 0 && is_told(conn, hub_permissions(conn), key) {
                     push_line(&mut lines, key, weight);
                 }
             }
@@ -197,7 +200,7 @@ impl Leafnodes {
         let table = self.by_account.get(conn.admission.account as usize).and_then(|state| state.interest.as_ref());
         let Some(table) = table.filter(|table| table.is_complete() && before.or(after).is_some()) else { return };
         for (key, sources) in table.sources.iter() {
-            let [was_permitted, is_permitted] = [before, after].map(|each| permits_interest(each, key));
+            let [was_permitted, is_permitted] = [before, after].map(|each| is_told(conn, each, key));
             let weight = if was_permitted == is_permitted { 0 } else { sources.totals().weight_for(receiver) };
             if weight > 0 {
                 push_line(&mut lines, key, if is_permitted { weight } else { 0 });
@@ -232,7 +235,26 @@ impl Leafnodes {
     }
 }
 
-/// Returns the source and the key under which interest counts, or `None` if no leafnode connection gets it.
+/// Returns the sources and keys under which interest counts.
+fn list_entries(
+    owner: InterestOwner,
+    account: Option<&Account>,
+    subject: &[u8],
+    queue: Option<&[u8]>,
+) -> impl Iterator<Item = (Source, Vec<u8>)> {
+    let entries = match LinkedStream::describing(queue) {
+        Some(_) if subject == NO_SUBJECTS => [None, None],
+        Some(stream) => {
+            let source = account.and_then(|account| Source::of(owner, account.system, subject, None));
+            let linked = source.map(|source| (source, interest_key(subject, Some(stream.queue()))));
+            [find_entry(owner, account, subject, queue), linked]
+        }
+        None => [find_entry(owner, account, subject, queue), None],
+    };
+    entries.into_iter().flatten()
+}
+
+/// Returns the source and the key of a subscriber's interest, or of the stream that a leafnode waits for.
 fn find_entry(
     owner: InterestOwner,
     account: Option<&Account>,
@@ -250,7 +272,23 @@ fn find_entry(
 }
 
 fn push_line(out: &mut Vec<u8>, key: &[u8], weight: u64) {
-    push_interest(out, b"LS", [], split_interest(key), weight);
+    let (subject, queue) = split_interest(key);
+    push_interest(out, b"LS", [], (subject, queue), if has_weight(queue) { weight } else { weight.min(1) });
+}
+
+/// Whether a connection learns how many subscriptions have this queue name, and not only whether one has.
+fn has_weight(queue: Option<&[u8]>) -> bool {
+    queue.is_some() && LinkedStream::parse(queue).is_none()
+}
+
+/// Whether a connection is told of the interest with this key, if it has `hub_permissions`.
+fn is_told(conn: &Conn, hub_permissions: Option<&Permissions>, key: &[u8]) -> bool {
+    if LinkedStream::parse(split_interest(key).1).is_none() {
+        return permits_interest(hub_permissions, key);
+    }
+    let permissions =
+        if conn.kind == ConnKind::LeafHub { hub_permissions } else { conn.admission.permissions.as_deref() };
+    conn.admission.leaf.announces_streams && permits_interest(permissions, key)
 }
 
 fn hub_permissions(conn: &Conn) -> Option<&Permissions> {

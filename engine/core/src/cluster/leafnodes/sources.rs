@@ -1,7 +1,7 @@
 //! The sources of the interest in one subject, and how much of it each leafnode connection gets.
 //!
 //! A leafnode gets its account's interest from local clients, routes and, unless it is isolated, the leafnodes of all
-//! nodes of this cluster. A hub gets the interest of this server's clients, streams and leafnodes. Neither gets its own
+//! nodes and clusters. A hub gets the interest of this server's clients, streams and leafnodes. Neither gets its own
 //! or that of its cluster.
 
 use crate::cluster::interest::InterestOwner;
@@ -16,7 +16,7 @@ enum Class {
     /// Routes and gateways.
     Remote,
     Leafnode,
-    /// Hubs, and the leafnodes of the cluster's other nodes.
+    /// Hubs, and the leafnodes of other nodes and clusters.
     Distant,
     /// The announcements of the account's acking streams.
     Streams,
@@ -60,7 +60,7 @@ impl Source {
             ConnKind::Client | ConnKind::Link | ConnKind::JetStream | ConnKind::Sibling => Class::Local,
             // Outside the system account, each server handles the requests of its own clients.
             ConnKind::Internal if system || is_callout_inbox(subject) => Class::Local,
-            ConnKind::Route if owner.is_relayed => Class::Distant,
+            ConnKind::Route | ConnKind::GatewayOut if owner.is_relayed => Class::Distant,
             ConnKind::Route | ConnKind::GatewayOut => Class::Remote,
             ConnKind::LeafSpoke => Class::Leafnode,
             ConnKind::LeafHub => Class::Distant,

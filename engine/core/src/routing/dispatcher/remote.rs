@@ -70,12 +70,13 @@ impl Dispatcher<'_> {
             return false;
         }
         let stripped = message.header_bytes.filter(|&bytes| bytes == 0 || !conn.admission.options.headers);
-        // A leafnode message sent over a route carries its origin cluster and always has a header size.
+        // A leafnode message sent over a route or gateway carries its origin and always has a header size. Only a route
+        // is told the name of the cluster.
         let support = conn.admission.origin_support;
         let origin = match self.leafnodes.cluster_name(message.cluster) {
-            _ if !conn.kind.is_route() => None,
-            Some(cluster) => support.clustered.then_some(cluster),
-            None => (support.unclustered && message.is_from_leafnode && !message.is_imported).then_some(NO_CLUSTER),
+            Some(cluster) if conn.kind.is_route() => support.clustered.then_some(cluster),
+            _ if !conn.kind.is_route() && conn.kind != ConnKind::GatewayOut => None,
+            _ => (support.unclustered && message.is_from_leafnode && !message.is_imported).then_some(NO_CLUSTER),
         };
         let start = origin.map(|origin| [b"LMSG ", origin, b" ", prefix.get(5..).unwrap_or(&[])].concat());
         let prefix = start.as_deref().unwrap_or(prefix);
