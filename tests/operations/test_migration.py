@@ -311,6 +311,29 @@ async def test_mqtt_sessions_stay_behind(pair):
     assert (await new.api("STREAM.NAMES"))["streams"] == ["$MQTT_rmsgs", "S"]
 
 
+async def test_queued_mqtt_messages_stop_the_cut_over_in_both_directions(pair):
+    old, new, migrate = pair
+    for side in (old, new):
+        await side.create_stream("$MQTT_msgs", subjects=["$MQTT.msgs.>"], retention="interest")
+        await side.create_consumer("$MQTT_msgs", "absent")
+        for topic in ("lamp", "lamp", "door"):
+            await side.publish(f"$MQTT.msgs.{topic}")
+    await old.create_stream("$MQTT_qos2in", subjects=["$MQTT.qos2.in.>"])
+    await old.publish("$MQTT.qos2.in.till.7")
+    queued = '3 messages in $MQTT_msgs (2 on "lamp", 1 on "door")'
+
+    refusal = (await migrate.run("--ack-wait=0", fails=True)).text
+    assert f'{queued}; 1 message in $MQTT_qos2in (1 on "$MQTT.qos2.in.till.7")' in refusal
+    assert (await old.publish("s"))["seq"] == 2
+    await migrate.run("--ack-wait=0", "--leave-mqtt-messages")
+
+    assert queued in (await migrate.run("--back", "--ack-wait=0", fails=True)).text
+    assert (await new.publish("s"))["seq"] == 3
+    await new.api("CONSUMER.DELETE.$MQTT_msgs.absent")
+    await migrate.run("--back")
+    assert (await old.publish("s"))["seq"] == 4
+
+
 @pytest.mark.parametrize("release", ["2.10", "2.15"])
 async def test_large_messages_move_through_a_leafnode(originals, fleet, tmp_path, release):
     listen = originals.addresses("hub")["hub"]

@@ -64,6 +64,11 @@ def build_parser() -> argparse.ArgumentParser:
         help="the origins in other accounts and domains that do not answer stream info are no work queues",
     )
     parser.add_argument(
+        "--leave-mqtt-messages",
+        action="store_true",
+        help="cut over although messages are queued for MQTT sessions, which do not migrate",
+    )
+    parser.add_argument(
         "--ack-wait",
         type=float,
         default=5.0,
@@ -142,7 +147,9 @@ async def _run(options: argparse.Namespace) -> run.Outcome:
             if (old_max := old.client.info.max_payload) > (new_max := new.client.info.max_payload):
                 progress(f"warning: max_payload is {old_max} on the {old_side} but {new_max} on the {new_side}")
             state = Path(f"{options.state}.{quote(account, safe='')}.json") if account else options.state
-            settings = Settings(state, options.stream, options.replicas, options.drop_placement)
+            settings = Settings(
+                state, options.stream, options.replicas, options.drop_placement, options.leave_mqtt_messages
+            )
             if options.back:
                 ways[account] = WayBack(original=old, natsfleet=new, settings=settings)
             else:

@@ -18,6 +18,7 @@ from services.shared.wire.quote import quote
 from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.journal import Journal, StreamRecord
+from services.tools.migrate.mqtt_queues import check_mqtt_queues
 from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
 from services.tools.migrate.selection import Settings, list_session_streams, select_streams
 from services.tools.migrate.verify import Verdict, verify
@@ -209,6 +210,10 @@ class Migration:
         return verdicts
 
     # The cut-over.
+
+    async def check_left_behind(self, *, ack_wait_s: float) -> None:
+        if self.is_copying:
+            await check_mqtt_queues(self.source, self._settings, is_return=False, ack_wait_s=ack_wait_s)
 
     async def pause(self) -> None:
         self._journal.phase = "frozen"

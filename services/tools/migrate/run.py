@@ -36,6 +36,9 @@ class Move(Protocol):
     def pending(self) -> Mapping[str, StreamRecord]:
         """The streams whose copies cannot have accepted writes yet."""
 
+    async def check_left_behind(self, *, ack_wait_s: float) -> None:
+        """Raise CommandError if messages would stay on the source, unless an earlier run has begun the cut-over."""
+
     async def pause(self) -> None:
         """Stop the deliveries of the pending streams."""
 
@@ -125,6 +128,7 @@ async def migrate(
         return Outcome(phase="copied", accounts={})
     # The copy may have taken hours, in which streams and sources were added.
     await _check_origins(copying.values(), is_assumed=assumes_no_work_queue)
+    await _check_left_behind(migrations, ack_wait_s=ack_wait_s)
     if moves := [migration for migration in migrations.values() if migration.streams and not migration.is_active]:
         await cut_over(moves, ack_wait_s=ack_wait_s)
     outcome = Outcome(phase="migrated", accounts={})
@@ -141,6 +145,14 @@ async def migrate(
 
 def _of(account: str) -> str:
     return f" in account {account}" if account else ""
+
+
+async def _check_left_behind(moves: Mapping[str, Move], *, ack_wait_s: float) -> None:
+    for account, move in moves.items():
+        try:
+            await move.check_left_behind(ack_wait_s=ack_wait_s)
+        except CommandError as error:
+            raise CommandError(f"account {account}: {error}" if account else str(error)) from None
 
 
 def _check_sources(migrations: Mapping[str, Migration]) -> None:
@@ -198,6 +210,7 @@ async def go_back(
         progress("Aborted. natsfleet is serving clients again.")
         return Outcome(phase="aborted", accounts={})
     await _check_origins(ways.values(), is_assumed=assumes_no_work_queue)
+    await _check_left_behind(ways, ack_wait_s=ack_wait_s)
     await cut_over(list(ways.values()), ack_wait_s=ack_wait_s)
     progress("Returned to nats-server. The streams on natsfleet stay frozen until you delete them.")
     return Outcome(phase="returned", accounts={account: way.verdicts for account, way in ways.items()})

@@ -23,6 +23,7 @@ class Settings(NamedTuple):
     streams: list[str]
     replicas: int | None
     drop_placement: bool
+    leaves_mqtt_messages: bool
 
     def adapt(self, config: JsonObject) -> JsonObject:
         """Return a stream's configuration with the replica count and placement that the copy gets."""

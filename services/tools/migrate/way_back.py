@@ -23,6 +23,7 @@ from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_snapshot
 from services.tools.migrate.journal import StreamRecord
+from services.tools.migrate.mqtt_queues import check_mqtt_queues
 from services.tools.migrate.selection import Settings, select_streams
 from services.tools.migrate.verify import Verdict, verify
 from services.tools.tasks import compute
@@ -44,6 +45,7 @@ class WayBack:
         self.verdicts: list[Verdict] = []
         self._original = original
         self._settings = settings
+        self._has_begun = False
         self._names: list[str] = []
         self._layouts: dict[str, JsonObject] = {}
 
@@ -62,6 +64,7 @@ class WayBack:
             if original is not None and original.created == stream.created:
                 raise CommandError("--from and --to name the same account of the same JetStream")
             self._names.append(name)
+            self._has_begun |= own is not None
             has_original |= original is not None or own is not None
             if own is not None and own.at_cutover is not None:
                 if original is None or original.created != own.copy_created:
@@ -92,6 +95,10 @@ class WayBack:
         """Raise CommandError once the original server may have accepted writes."""
         if len(self.pending) < len(self._names):
             raise CommandError("too late to abort: nats-server may have accepted writes. Run without --abort to finish")
+
+    async def check_left_behind(self, *, ack_wait_s: float) -> None:
+        if not self._has_begun:
+            await check_mqtt_queues(self.source, self._settings, is_return=True, ack_wait_s=ack_wait_s)
 
     async def pause(self) -> None:
         await freeze.pause_consumers(self.source, self.pending, target=str(self._original.client.servers))
