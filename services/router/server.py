@@ -254,8 +254,15 @@ class Router:
     def _start_mqtt(self) -> None:
         from services.router.mqtt.service import MqttService
 
-        self._mqtt = MqttService(self._core, self._config.options, self._nursery)
+        self._mqtt = MqttService(
+            self._core, self._config.options, self._nursery, list_hub_accounts=self._list_hub_accounts
+        )
         self._dispatcher.on_mqtt = self._mqtt.on_event
+
+    def _list_hub_accounts(self) -> list[str]:
+        """Return the accounts whose MQTT sessions are at a hub that is connected now."""
+        service = self._dispatcher.leafnodes
+        return [] if service is None else list(service.connect_handler.session_hubs.values())
 
     def _start_role_links(self, system_account: int) -> None:
         roles = NodeRoles(self._plan, self._channel, self._core.engine, account=system_account, log=self._core.log)

@@ -109,6 +109,7 @@ class LeafConnectHandler:
         "policy",
         "registry",
         "server",
+        "session_hubs",
         "shared_domain",
         "sites",
     )
@@ -138,6 +139,8 @@ class LeafConnectHandler:
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
         self.enrolled: dict[int, SiteRecord] = {}
         """The record with which each connection of an enrolled site has logged in."""
+        self.session_hubs: dict[int, str] = {}
+        """The account of each connection to a hub that keeps this server's MQTT sessions."""
         self.on_site_login: Callable[[SiteLogin], None] | None = None
         """Reads the site's record, and then calls `finish_site_login`."""
         self.on_site_admitted: Callable[[LeafPeer, SiteRecord, LeafConnect], None] = lambda peer, record, connect: None
@@ -169,8 +172,11 @@ class LeafConnectHandler:
 
     def waits_for_streams(self, remote: RemoteOptions, hub: HubInfo) -> bool:
         """Return whether a PUBACK needs this hub anyway, and can therefore wait for its streams too."""
+        return hub.is_natsfleet and self._keeps_sessions(remote, hub)
+
+    def _keeps_sessions(self, remote: RemoteOptions, hub: HubInfo) -> bool:
         sessions = self.policy.mqtt_sessions
-        if sessions is None or remote.hub or not hub.is_natsfleet:
+        if sessions is None or remote.hub:
             return False
         return sessions.are_at_hub(remote.account or GLOBAL_ACCOUNT, hub_domain=hub.domain)
 
@@ -399,6 +405,8 @@ class LeafConnectHandler:
         blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)
         hub = LeafConnection(server_id=peer.server_id, permissions=permissions, blocked=blocked)
         self.shared_domain.hub_joined(peer.cid, hub)
+        if self._keeps_sessions(remote, info) and not account.is_system:
+            self.session_hubs[peer.cid] = account.name
         if self.extends(remote, info) and not info.is_natsfleet:
             self._log.warn(
                 f"{peer.log_prefix} - JetStream not extended: the hub is not natsfleet. Use default_js_domain"
@@ -439,6 +447,7 @@ class LeafConnectHandler:
         """Stop tracking a closed connection and return its pending state, if any."""
         self._authorized.pop(cid, None)
         self.enrolled.pop(cid, None)
+        self.session_hubs.pop(cid, None)
         self.shared_domain.remove(cid)
         self.payload_limits.remove(cid)
         self._logins.on_closed(cid)

@@ -21,7 +21,7 @@ from services.router.mqtt.consumers import SHARED_PREFIX, session_of
 from services.router.mqtt.ownership import router_subject
 from services.router.mqtt.records import State
 from services.router.mqtt.settings import compile_settings
-from services.router.mqtt.streams import MESSAGES, STREAMS
+from services.router.mqtt.streams import MESSAGES, STREAMS, has_streams
 from services.shared.config.options.listeners import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, MqttStep
@@ -36,6 +36,8 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 CLOCK_INTERVAL_S: Final = 10.0
 DISCOVERY_INTERVAL_S: Final = 4.0
+HUB_DISCOVERY_INTERVAL_S: Final = 12.0
+"""How often a leafnode asks its hub for the MQTT streams of an account, until they exist."""
 _POLL_S: Final = 0.01
 _ADVISORIES: Final = "$JS.EVENT.ADVISORY."
 
@@ -47,9 +49,14 @@ class _Advisory(Struct):
 
 
 class MqttService:
-    """An account's streams are created for its first MQTT client. Tasks run in `nursery`."""
+    """An account's streams are created for its first MQTT client. Tasks run in `nursery`.
 
-    def __init__(self, core: RouterCore, options: Options, nursery: trio.Nursery) -> None:
+    `list_hub_accounts` returns the accounts that keep their sessions at a hub which is connected.
+    """
+
+    def __init__(
+        self, core: RouterCore, options: Options, nursery: trio.Nursery, *, list_hub_accounts: Callable[[], list[str]]
+    ) -> None:
         self._core = core
         self._nursery = nursery
         self._router_id = secrets.token_hex(8)
@@ -75,6 +82,7 @@ class MqttService:
         self.reload(options)
         nursery.start_soon(self._set_clock, name="MQTT clock")
         nursery.start_soon(self._discover_accounts, name="MQTT accounts")
+        nursery.start_soon(self._discover_accounts_at_hubs, list_hub_accounts, name="MQTT accounts at hubs")
 
     def reload(self, options: Options) -> None:
         """Apply new options. A session gets them when it next connects or subscribes."""
@@ -158,11 +166,25 @@ class MqttService:
                 with Boundary(self._core.log, "the stored MQTT sessions of an account"), suppress(StoreError):
                     await self._follow_account(number)
 
-    async def _follow_account(self, number: int) -> None:
+    async def _discover_accounts_at_hubs(self, list_hub_accounts: Callable[[], list[str]]) -> None:
+        """Like `_discover_accounts`. A hub does not announce the names of its streams, so a leafnode has to ask."""
+        while True:
+            await trio.sleep(DISCOVERY_INTERVAL_S)
+            names = list_hub_accounts()
+            for name in names:
+                with Boundary(self._core.log, "the stored MQTT sessions of an account"), suppress(StoreError):
+                    await self._follow_account(self._core.numbers.number(name), must_ask=True)
+            if names:
+                await trio.sleep(HUB_DISCOVERY_INTERVAL_S - DISCOVERY_INTERVAL_S)
+
+    async def _follow_account(self, number: int, *, must_ask: bool = False) -> None:
+        """`must_ask` says that the account's streams may not exist. Only a client causes them to be created."""
         if self._core.numbers.name(number) not in self._core.connect_handler.config.directory.accounts:
             return
         account = self._accounts.get(number) or self._add_account(number)
-        if not account.store.prefix:
+        if account.store.prefix:
+            return
+        if not must_ask or await has_streams(account.client):
             await account.open()
 
     async def _set_clock(self) -> None:

@@ -39,6 +39,11 @@ class _AccountInfo(Struct):
     domain: str = ""
 
 
+async def has_streams(client: Client) -> bool:
+    """Return whether the account has all MQTT streams. Raise StoreError if JetStream is unavailable."""
+    return set(await client.names("STREAM.NAMES", subject="$MQTT.>")).issuperset(STREAMS)
+
+
 async def open_streams(client: Client, *, account: str, log: Logger) -> Layout:
     """Raise StoreError if the streams are unavailable."""
     domain = (await client.read(_AccountInfo, "INFO")).domain
