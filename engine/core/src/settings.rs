@@ -48,6 +48,8 @@ pub struct Settings {
     pub siblings: bool,
     /// The percentage of the messages with a sampled `traceparent` that are traced without changing their headers.
     pub trace_export: u32,
+    /// How much an enrolled site may have in each of this hub's MQTT streams; 0 means unlimited.
+    pub site_mqtt_bytes_max: u64,
 }
 
 impl Settings {
@@ -82,6 +84,7 @@ impl Default for Settings {
             resolves_accounts: false,
             siblings: false,
             trace_export: 0,
+            site_mqtt_bytes_max: 0,
         }
     }
 }

@@ -38,7 +38,7 @@ impl FromPy for handover::RateReports {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { account, subject, router })) }
 }
 impl FromPy for handover::Settings {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { control_line_max, connect_line_max, pending_max, pending_total_max, write_deadline_ns, write_deadline, write_retry, ping_max, sub_tokens_max, trace, trace_headers, trace_body_max, no_stall, match_cache, debug_events, conns_max, routes, gateways, resolves_accounts, siblings, trace_export })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { control_line_max, connect_line_max, pending_max, pending_total_max, write_deadline_ns, write_deadline, write_retry, ping_max, sub_tokens_max, trace, trace_headers, trace_body_max, no_stall, match_cache, debug_events, conns_max, routes, gateways, resolves_accounts, siblings, trace_export, site_mqtt_bytes_max })) }
 }
 impl ToPy for handover::AcceptInfo {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {

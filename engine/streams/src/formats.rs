@@ -141,6 +141,11 @@ impl Rule {
     pub const CONFIRMED_COPIES: Self = Self { since: 13 };
     /// The log names its leaders' epochs and those of the stream's origins, and a mirror of a bucket follows removals.
     pub const HISTORIES: Self = Self { since: 13 };
+
+    /// A hub's MQTT streams count what each enrolled site has in them, and refuse what exceeds its limit.
+    pub const SITE_QUOTAS: Self = Self { since: 13 };
+    /// The repeated QoS 2 message of a resumed MQTT session is a duplicate also after the duplicate window.
+    pub const LASTING_MQTT_IDS: Self = Self { since: 13 };
 }
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment.

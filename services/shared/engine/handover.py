@@ -264,6 +264,8 @@ class Settings(Struct, frozen=True):
     """Propagate interest to this node's other routers. Requires `routes`."""
     trace_export: int
     """The percentage of the messages with a sampled `traceparent` that are traced without changing their headers."""
+    site_mqtt_bytes_max: int
+    """How much an enrolled site may have in each of this hub's MQTT streams; 0 means unlimited."""
 
 
 class AcceptInfo(Struct, frozen=True):

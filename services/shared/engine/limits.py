@@ -48,6 +48,7 @@ def engine_limits(options: Options, *, memory_bytes: int) -> Settings:
         routes=options.fleet.routers > 1
         or any(block is not None and block.port != 0 for block in (options.cluster, options.gateway)),
         gateways=options.gateway is not None and options.gateway.port != 0,
+        site_mqtt_bytes_max=max(options.fleet.edge.max_mqtt_bytes, 0) if options.fleet.edge else 0,
         resolves_accounts=options.operators.has_dynamic_resolver,
     )
 

@@ -71,3 +71,66 @@ async def test_site_can_neither_answer_for_the_hub_nor_displace_its_messages(fle
             assert line, "the hub has closed the link"
         subject, *sizes = line.split()[1:]
         assert subject == b"$MQTT.msgs.down.shop.command" and all(size.isdigit() for size in sizes)
+
+
+async def send_copies(device, hub, js, copies):
+    """Send pairs of a subject and a payload as a site, and wait until the hub's two streams have handled them."""
+    headers = b"NATS/1.0\r\nNatsfleet-Quota: other 1000000\r\n\r\n"
+    async with device.connect(hub) as site:
+        for subject, payload in copies:
+            sizes = b"%d %d" % (len(headers), len(headers) + len(payload))
+            await site.send(b"HMSG %s %s\r\n%s%s\r\n" % (subject.encode(), sizes, headers, payload))
+        await site.send(b"PING\r\n")
+        while not (line := await site.line()).startswith(b"PONG"):
+            assert line, "the hub has closed the link"
+    for subject in ("$MQTT.msgs.unwanted", "$MQTT.rmsgs.barrier"):
+        assert (await js.publish(subject))["seq"]
+
+
+async def is_admitted(device, hub):
+    return not await device.try_login(hub)
+
+
+async def count_messages(js, stream, subject):
+    return (await js.api(f"STREAM.INFO.{stream}", subjects_filter=subject))["state"].get("subjects") or {}
+
+
+async def test_site_queues_and_retains_no_more_than_its_limit(fleet, mqtt5):
+    """A small message counts as 1 KiB, so a site has room for three in each stream."""
+    hub = EdgeHub(fleet, edge=f"{GRANTS}, max_mqtt_bytes: 3KB", more=mqtt_block())
+    shop, other = [Device((await hub.add(name))["token"]) for name in ("shop", "other")]
+    office = await mqtt5(fleet["n1"], "office", SessionExpiryInterval=600)
+    await office.subscribe("both/queued", 1)
+    await office.disconnect()
+
+    def retained(*names, payload=b"m"):
+        return [(f"$MQTT.rmsgs.both.{name}", payload) for name in names]
+
+    def queued(*payloads):
+        return [("$MQTT.msgs.both.queued", payload) for payload in payloads]
+
+    async def list_retained(js):
+        return "".join(sorted(subject[-1] for subject in await count_messages(js, "$MQTT_rmsgs", "*.*.both.>")))
+
+    async with jetstream_client(fleet["n1"]) as js:
+        await send_copies(shop, fleet["n1"], js, retained(*"abcde") + queued(b"1", b"2", b"3", b"4"))
+        await send_copies(other, fleet["n1"], js, retained("x") + queued(b"other"))
+        assert await list_retained(js) == "abcx"
+    fleet["n1"].stop()
+    fleet.restart("n1")
+    async with jetstream_client(fleet["n1"]) as js:
+        await js.wait_for_messages("$MQTT_msgs", 4)
+        await eventually(lambda: is_admitted(shop, fleet["n1"]))
+        copies = retained("f") + retained("a", payload=b"new") + retained("a", payload=b"m" * 2000) + queued(b"5")
+        await send_copies(shop, fleet["n1"], js, copies)
+        assert await list_retained(js) == "abcx"
+        office = await mqtt5(fleet["n1"], "office", clean=False)
+        assert await office.payloads(4) == [b"1", b"2", b"3", b"other"]
+        await office.subscribe("both/a", 1)
+        assert await office.payloads(1) == [b"new"]
+
+        await js.wait_for_messages("$MQTT_msgs", 0)
+        await js.api("STREAM.PURGE.$MQTT_rmsgs")
+        await send_copies(shop, fleet["n1"], js, retained(*"ghij") + queued(b"6"))
+        assert await list_retained(js) == "ghi"
+        assert await office.payloads(1) == [b"6"]

@@ -120,7 +120,7 @@ async def send_run(device, topic, payloads):
         await device.expect(ack(PUBACK, number))
 
 
-async def test_run_that_no_subscriber_wants_is_offered_to_subscribers_once(server, mqtt5):
+async def test_run_that_no_subscriber_wants_is_not_stored_for_subscribers(server, mqtt5):
     name, payloads = unique(), [b"%d" % number for number in range(20)]
     async with jetstream_client(server) as js, raw_mqtt(server) as device:
         await js.create_stream(name)
@@ -128,14 +128,30 @@ async def test_run_that_no_subscriber_wants_is_offered_to_subscribers_once(serve
         await send_run(device, f"{name}/a", [b"first"])
         before = (await js.state("$MQTT_msgs"))["last_seq"]
         await send_run(device, f"{name}/a", payloads)
-        assert (await js.state("$MQTT_msgs"))["last_seq"] == before + 1
+        await send_run(device, f"{name}/a", [b"single"])
+        assert (await js.state("$MQTT_msgs"))["last_seq"] == before
 
         subscriber = await mqtt5(server)
         await subscriber.subscribe(f"{name}/a", 1)
         await send_run(device, f"{name}/a", payloads)
         assert await subscriber.payloads(len(payloads)) == payloads
         await subscriber.expect_nothing()
-        assert await read_stream(js, name) == [b"first", *payloads, *payloads]
+        assert await read_stream(js, name) == [b"first", *payloads, b"single", *payloads]
+
+
+async def test_subscribers_are_looked_for_while_the_stream_stores_and_get_nothing_that_it_refuses(server, mqtt5):
+    name, device, subscriber = unique(), await mqtt5(server), await mqtt5(server)
+    async with jetstream_client(server) as js, connected_client(server) as watcher:
+        await js.create_stream(name, max_msg_size=200)
+        assert await device.publish(f"{name}/a", "unwanted", 1) == 0
+        await subscriber.subscribe(f"{name}/a", 1)
+        await watcher.subscribe(f"$MQTT.msgs.{name}.a")
+        assert await device.publish(f"{name}/a", "m" * 200, 1) == QUOTA_EXCEEDED
+        # A probe that had waited for the stream's refusal would not have been sent.
+        assert (await watcher.expect_message()).payload == b""
+        assert await device.publish(f"{name}/a", "small", 1) == 0
+        assert await subscriber.payloads(1) == [b"small"]
+        await subscriber.expect_nothing()
 
 
 async def test_run_that_only_a_subscriber_behind_a_leafnode_wants_reaches_it_whole(mqtt5):

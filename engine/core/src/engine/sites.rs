@@ -134,6 +134,7 @@ impl Engine {
     /// Publishes a message received from a site.
     pub(super) fn publish_from_site(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         self.count_from_leafnode(slot, p.body.len() as u64);
+        let quota_bytes = self.conns.settings().site_mqtt_bytes_max;
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let response_to = conn.site_name().strip_prefix(SiteSpace::Hub, p.subject);
         let checked = check_subject(conn, p.subject, response_to, now_ns).and_then(|()| rewrite_reply(conn, p));
@@ -150,7 +151,7 @@ impl Engine {
         }
         let room = usize::try_from(conn.admission.payload_max).unwrap_or(usize::MAX).saturating_sub(payload.len());
         let headers = sanitize(block, is_delivery(reply), room);
-        let headers = with_copy_headers(conn, p.subject, block, headers, room);
+        let headers = with_copy_headers(conn, p.subject, block, headers, room, quota_bytes);
         if let Some(stalled) = stalled_subjects(&headers).find(|stalled| !is_own_feedback(conn, stalled)) {
             return self.deny_site_message(slot, Denial::Drop(stalled));
         }

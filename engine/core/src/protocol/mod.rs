@@ -14,10 +14,12 @@ pub mod line_text;
 mod message;
 pub mod oversized;
 pub mod publisher_header;
+pub mod qos2_id;
 pub(crate) mod quote;
 pub mod requester_header;
 pub mod server;
 pub(crate) mod site_headers;
+pub mod site_quota;
 mod strict_headers;
 pub mod trace_headers;
 

@@ -25,6 +25,9 @@ pub(crate) const MQTT_RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
 pub const MQTT_LAST_COPY_SUFFIX: &[u8] = b"-last";
 /// Ends the PubAck for an MQTT session whose message no consumer wants.
 pub const MQTT_UNWANTED_END: &[u8] = br#","consumers":0}"#;
+/// The headers with which an MQTT session only asks whether a consumer wants a subject. No stream can have this name, so
+/// one that does not know of probes refuses the message.
+pub const MQTT_PROBE_HEADERS: &[u8] = b"NATS/1.0\r\nNats-Expected-Stream:$MQTT.probe\r\n\r\n";
 
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";
@@ -110,7 +113,7 @@ pub(crate) fn api_request(subject: &[u8]) -> Option<&[u8]> {
 
 /// For the subject under which an MQTT message is stored, returns the subject that it was published to.
 #[inline]
-pub(crate) fn mqtt_original(subject: &[u8]) -> Option<&[u8]> {
+pub fn mqtt_original(subject: &[u8]) -> Option<&[u8]> {
     subject.strip_prefix(MQTT_MESSAGES_PREFIX).or_else(|| subject.strip_prefix(MQTT_RETAINED_PREFIX))
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod binary;
 pub(crate) mod headers;
 pub(crate) mod json;
 pub(crate) mod pieces;
+pub(crate) mod sorted_pages;
 pub(crate) mod times;
 
 /// For `skip_serializing_if`.

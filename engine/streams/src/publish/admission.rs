@@ -227,6 +227,7 @@ impl Candidate<'_> {
             let size = contents.size_of(&directives.rewrite(message));
             contents.check_unsent(staged.with(message.subject, size, directives.rollup.is_some()), ctx)?;
         }
+        contents.check_site_quota(message, ctx)?;
         Ok(Admission::Accepted(directives))
     }
 

@@ -7,6 +7,7 @@ use natsfleet_core::subjects::subject::has_wildcard;
 
 use super::counters::counter_payload;
 use super::dedupe::Dedupe;
+use super::mqtt_ids::MqttIds;
 use super::republish::Republisher;
 use super::schedules::KnownZones;
 use super::validation::{check_discard_new, check_message_size, parse_rollup, Rollup, StagedTotals};
@@ -51,6 +52,7 @@ struct Deferred {
 #[derive(Debug)]
 pub(crate) struct Ingest {
     pub(crate) dedupe: Dedupe,
+    pub(crate) mqtt_ids: MqttIds,
     /// `Nats-Msg-Id` of the last publish; empty if it had none.
     pub(super) last_msg_id: Vec<u8>,
     republisher: Option<Republisher>,
@@ -65,6 +67,7 @@ impl Ingest {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             dedupe: Dedupe::new(seed),
+            mqtt_ids: MqttIds::default(),
             last_msg_id: Vec::new(),
             republisher: None,
             zones: KnownZones::default(),
@@ -133,7 +136,8 @@ impl Ingest {
             }
             _ => self.store_message(&directives.rewrite(inbound), directives.ttl, contents, ctx),
         };
-        if let Some(id) = publish_headers.msg_id.filter(|_| ctx.config.duplicate_window > 0) {
+        let id = publish_headers.msg_id.filter(|_| ctx.config.duplicate_window > 0);
+        if let Some(id) = id.filter(|id| contents.site_usage.admit_id(id, inbound, ctx)) {
             self.dedupe.add(id, seq, ctx.time_ns);
         }
         self.set_last_id(publish_headers.msg_id);

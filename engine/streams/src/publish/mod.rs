@@ -9,6 +9,7 @@ mod fast_batch;
 mod format1;
 mod growth;
 mod ingest;
+mod mqtt_ids;
 mod pub_ack;
 mod reads;
 mod records;
@@ -25,7 +26,7 @@ pub(crate) use schedules::due_records;
 use natsfleet_core::collections::hash::Rng;
 use natsfleet_core::imports::imported_batch_reply;
 use natsfleet_core::subjects::mapping::Transform;
-use natsfleet_core::subjects::reserved::is_mqtt_store_request;
+use natsfleet_core::subjects::reserved::{is_mqtt_store_request, MQTT_PROBE_HEADERS};
 
 use crate::api::{compile_transform, ApiError, ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::Reader;
@@ -144,6 +145,15 @@ impl Publisher {
         if publish_headers.batch.is_some() {
             return self.atomic_batches.stage(inbound, &publish_headers, &self.limits, ingest, contents, ctx);
         }
+        // A probe changes nothing, as on a replica of an earlier release, which refuses it.
+        if inbound.headers == MQTT_PROBE_HEADERS && is_mqtt_store_request(inbound.subject, inbound.reply) {
+            let is_unwanted = ctx.is_leader && contents.lacks_interest(inbound.subject, ctx);
+            return Ok(if is_unwanted { PublishOutcome::Unwanted(0) } else { PublishOutcome::Stored(0) });
+        }
+        let mqtt_id = mqtt_ids::find_id(inbound, &publish_headers, ctx.format);
+        if let Some(seq) = mqtt_id.and_then(|id| ingest.mqtt_ids.find_repeated(id, inbound.headers)) {
+            return Ok(PublishOutcome::Duplicate(seq));
+        }
         let candidate = Candidate { message: inbound, headers: &publish_headers, staged: None };
         match candidate.admit(ingest, contents, ctx)? {
             Admission::Duplicate(seq) => Ok(PublishOutcome::Duplicate(seq)),
@@ -153,6 +163,9 @@ impl Publisher {
                     && is_mqtt_store_request(inbound.subject, inbound.reply)
                     && contents.lacks_interest(inbound.subject, ctx);
                 let seq = ingest.store_admitted(inbound, &publish_headers, &directives, contents, ctx);
+                if let Some(id) = mqtt_id {
+                    ingest.mqtt_ids.add(id, seq);
+                }
                 Ok(match directives.payload {
                     Some(payload) if is_counted => PublishOutcome::Counted(seq, payload),
                     _ if is_unwanted => PublishOutcome::Unwanted(seq),

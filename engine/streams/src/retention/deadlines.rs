@@ -1,13 +1,10 @@
 //! The deadlines of the messages that have a TTL.
-//!
-//! They are kept in sorted pages that have the encoding of a checkpoint, which shares the pages instead of copying them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use crate::encoding::pieces::Pieces;
+use crate::encoding::sorted_pages::{Row, SortedPages};
 
-const PAGE_DEADLINES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 const DEADLINE_BYTES: usize = 16;
 
 /// When a message expires.
@@ -17,9 +14,7 @@ pub(super) struct Deadline {
     pub(super) seq: u64,
 }
 
-impl Deadline {
-    const LOWEST: Self = Self { time_ns: i64::MIN, seq: 0 };
-
+impl Row<DEADLINE_BYTES> for Deadline {
     fn encode(self) -> [u8; DEADLINE_BYTES] {
         (u128::from(self.seq) << 64 | u128::from(self.time_ns as u64)).to_le_bytes()
     }
@@ -28,17 +23,11 @@ impl Deadline {
         let both = u128::from_le_bytes(*bytes);
         Self { time_ns: both as i64, seq: (both >> 64) as u64 }
     }
-
-    /// Returns the offset at which it is or belongs in a page.
-    fn offset_in(self, page: &[u8]) -> usize {
-        page.as_chunks().0.partition_point(|other| Self::decode(other) < self) * DEADLINE_BYTES
-    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
-    /// No page is empty. Each has the deadlines from its key up to the next key.
-    pages: BTreeMap<Deadline, Arc<Vec<u8>>>,
+    by_time: SortedPages<Deadline, DEADLINE_BYTES>,
     /// The same by sequence, so that a deadline goes with its message.
     by_seq: BTreeMap<u64, i64>,
 }
@@ -47,29 +36,13 @@ impl Deadlines {
     pub(super) fn insert(&mut self, deadline: Deadline) {
         self.remove(deadline.seq);
         self.by_seq.insert(deadline.seq, deadline.time_ns);
-        let Some((_, page)) = self.pages.range_mut(..=deadline).next_back() else {
-            self.pages.insert(Deadline::LOWEST, Arc::new(deadline.encode().into()));
-            return;
-        };
-        let (at, page) = (deadline.offset_in(page), Arc::make_mut(page));
-        page.splice(at..at, deadline.encode());
-        if page.len() == PAGE_DEADLINES_MAX * DEADLINE_BYTES {
-            let later = page.split_off(page.len() / 2);
-            page.shrink_to_fit();
-            self.pages.extend(later.first_chunk().map(Deadline::decode).map(|first| (first, Arc::new(later))));
-        }
+        self.by_time.insert(deadline);
     }
 
     #[inline]
     pub(super) fn remove(&mut self, seq: u64) {
-        let Some(deadline) = self.by_seq.remove(&seq).map(|time_ns| Deadline { time_ns, seq }) else { return };
-        let Some((&key, page)) = self.pages.range_mut(..=deadline).next_back() else { return };
-        let (at, page) = (deadline.offset_in(page), Arc::make_mut(page));
-        page.drain(at..at + DEADLINE_BYTES);
-        if page.is_empty() {
-            self.pages.remove(&key);
-        } else if page.len() * 4 < page.capacity() {
-            page.shrink_to_fit();
+        if let Some(time_ns) = self.by_seq.remove(&seq) {
+            self.by_time.remove(Deadline { time_ns, seq });
         }
     }
 
@@ -79,7 +52,7 @@ impl Deadlines {
 
     #[inline]
     pub(super) fn earliest(&self) -> Option<Deadline> {
-        self.pages.first_key_value()?.1.first_chunk().map(Deadline::decode)
+        self.by_time.first()
     }
 
     pub(super) fn lowest_seq(&self) -> Option<u64> {
@@ -87,8 +60,7 @@ impl Deadlines {
     }
 
     pub(super) fn save(&self, out: &mut Pieces) {
-        out.open().extend_from_slice(&(self.by_seq.len() as u64).to_le_bytes());
-        self.pages.values().for_each(|page| out.share(page));
+        self.by_time.save(out);
     }
 }
 

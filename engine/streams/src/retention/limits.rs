@@ -109,8 +109,9 @@ impl<B: BlockStorage> Contents<B> {
         let Some(block) = block.filter(|block| block.seqs.end.saturating_sub(1) <= until_seq) else { return Ok(false) };
         let has_timers =
             self.expiry.has_deadline_before(block.seqs.end) || self.schedules.has_any_before(block.seqs.end);
+        let has_charges = self.site_usage.has_any_before(block.seqs.end);
         let is_removed = self.store.remove_first_block(step, |subjects| {
-            !has_timers && self.consumers.on_block_displaced(&block, &subjects, ctx)
+            !has_timers && !has_charges && self.consumers.on_block_displaced(&block, &subjects, ctx)
         })?;
         if is_removed {
             self.notify_oldest_removed();

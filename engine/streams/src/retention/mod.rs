@@ -7,6 +7,7 @@ mod limits;
 mod mirrored;
 mod policy;
 mod removals;
+mod site_usage;
 mod unsent;
 
 use std::collections::VecDeque;
@@ -26,6 +27,7 @@ pub(crate) use limits::{await_displaced, may_displace_unloaded};
 use policy::Holds;
 pub(crate) use policy::Needed;
 use removals::Removal;
+use site_usage::SiteUsage;
 pub(crate) use unsent::{keeps_unsent, Addition};
 
 /// A stream's messages and consumers. Messages are added and removed only here, so that the consumers see each change.
@@ -55,6 +57,7 @@ pub(crate) struct Contents<B: BlockStorage> {
     pub(crate) history: History,
     /// Derived from the progress of the stream's mirror.
     is_withheld: bool,
+    pub(crate) site_usage: SiteUsage,
 }
 
 /// The progress of a restore. Always `Idle` in format 1.
@@ -117,6 +120,7 @@ impl<B: BlockStorage> Contents<B> {
             confirmed: Confirmed::default(),
             history: History::new(seed),
             is_withheld: false,
+            site_usage: SiteUsage::default(),
         }
     }
 
@@ -292,6 +296,7 @@ impl<B: BlockStorage> Contents<B> {
         let notified = self.consumers.on_stored(seq, message.subject, ctx.is_leader);
         self.store.add_work(notified);
         self.schedules.on_stored(seq, time_ns, message, ctx.format);
+        self.site_usage.on_stored(seq, message, &self.store, ctx.format);
         if let Ttl::After(ns) = ttl {
             self.store.add_work(MESSAGE_WORK);
             self.expiry.add_deadline(time_ns.saturating_add(ns), seq);
@@ -342,6 +347,7 @@ impl<B: BlockStorage> Contents<B> {
             let totals = self.store.totals();
             self.history.on_removed(seq, subject.name(), totals.first_seq, totals.messages);
         }
+        self.site_usage.on_removed(seq);
         if self.consumers.len() == 0 {
             return self.count_unclaimed((cause == Cause::Displaced).into(), ctx);
         }

@@ -142,6 +142,7 @@ impl<B: BlockStorage> Contents<B> {
                 let first = self.store.totals().first_seq;
                 self.schedules.on_purged(first, &self.store, step)?;
                 self.expiry.on_purged(first, &self.store, step)?;
+                self.site_usage.on_purged(first, &self.store, step)?;
                 self.consumers.on_purged(first);
                 self.notify_oldest_removed();
             }

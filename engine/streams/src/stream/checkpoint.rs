@@ -248,6 +248,8 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.contents.confirmed.save(self.env.config(), format, pieces.open());
         self.save_histories(pieces.open());
+        self.contents.site_usage.save(format, &mut pieces);
+        self.ingest.mqtt_ids.save(format, &mut pieces);
         self.ingest.dedupe.save(&mut pieces);
         self.contents.consumers_mut().save(format, self.env.clock(), &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
@@ -261,12 +263,14 @@ impl<B: BlockStorage> Stream<B> {
         let (format, mut consumers) = (self.env.format(), Pieces::default());
         self.contents.consumers_mut().save(Format::V1, self.env.clock(), &mut consumers);
         self.contents.consumers().save_passed_over(consumers.open());
-        let [mut window, mut deadlines, mut schedules] = <[Pieces; 3]>::default();
+        let [mut window, mut deadlines, mut schedules, mut sites] = <[Pieces; 4]>::default();
         if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.save_format2(&mut schedules);
         }
         self.contents.expiry().save_deadlines(&mut deadlines);
         self.ingest.dedupe.save(&mut window);
+        self.ingest.mqtt_ids.save(format, &mut window);
+        self.contents.site_usage.save(format, &mut sites);
         let part = |name, save: &dyn Fn(&mut Vec<u8>)| {
             let mut bytes = Vec::new();
             save(&mut bytes);
@@ -287,6 +291,7 @@ impl<B: BlockStorage> Stream<B> {
             part("sources", &|out| self.sourcing.save(out)),
             part("batches", &|out| self.publisher.save(&self.ingest, format, out)),
             StatePart { name: "schedules", bytes: schedules.join(0) },
+            StatePart { name: "usage of sites", bytes: sites.join(0) },
             part("dead letters", &|out| self.dead_letters.save(format, out)),
             StatePart { name: "consumers", bytes: consumers.join(0) },
         ]
@@ -310,6 +315,8 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.contents.confirmed.restore(self.env.config(), self.env.format(), rest)?;
         self.restore_histories(rest)?;
+        self.contents.site_usage.restore(self.env.format(), rest)?;
+        self.ingest.mqtt_ids.restore(self.env.format(), rest)?;
         self.ingest.dedupe.restore(rest)?;
         self.contents.restore_consumers(rest, self.env.setup())?;
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;

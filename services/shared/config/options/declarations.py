@@ -63,6 +63,9 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     max_copy_bytes: Annotated[int, Option("max_copy_bytes", "edge.parse_copy_size")] = 10 << 30
     """How much a site may store in each of its copies at the hub, or -1 for no limit. It reserves no storage. A copy
     that has a `max_bytes` follows that instead."""
+    max_mqtt_bytes: Annotated[int, Option("max_mqtt_bytes", "edge.parse_copy_size")] = 256 << 20
+    """How much a site may [queue at the hub](docs/howto/mqtt.md#at-an-edge-site) for MQTT subscribers, and how much it
+    may retain there, or -1 for no limit."""
     grant: Annotated[SiteGrant, Group()] = SiteGrant()
     groups: Annotated[Mapping[str, SiteGrant], Option("groups", "edge.parse_groups")] = {}
     """Further `publish`, `subscribe` and `mirror` for the sites of a group, as in `groups { NAME { ... } }`."""

@@ -4,17 +4,20 @@ use crate::connections::Conn;
 use crate::mqtt::headers::{Summary, MESSAGE_ID, RESPONSE, RETAINED_TOPIC};
 use crate::mqtt::topic::{push_subject, push_topic};
 use crate::protocol::header_fields;
+use crate::protocol::site_quota::{SiteQuota, SITE_QUOTA_HEADER};
 use crate::protocol::trace_headers::{remove_header, set_header};
 use crate::subjects::reserved::mqtt_original;
 
 /// Returns the block with which a site's message is published. `sent` is the site's block, and `sanitized` what the rules
-/// for all its messages have left of it. A stored copy gets back the headers that stay within the site's rights.
+/// for all its messages have left of it. A stored copy gets back the headers that stay within the site's rights, and
+/// one with the site's `quota_bytes`, unless that is 0. Like a publisher's stamp, that one may exceed `bytes_max`.
 pub(in crate::engine) fn with_copy_headers(
     site: &Conn,
     subject: &[u8],
     sent: &[u8],
     sanitized: Vec<u8>,
     bytes_max: usize,
+    quota_bytes: u64,
 ) -> Vec<u8> {
     let Some(original) = mqtt_original(subject) else { return sanitized };
     let find_sent = |wanted: &[u8]| header_fields(sent).find(|(name, _)| *name == wanted).map(|(_, value)| value);
@@ -38,7 +41,13 @@ pub(in crate::engine) fn with_copy_headers(
         let own_id = [site.site_name().0, b"/", id].concat();
         block = try_set(&block, MESSAGE_ID.as_bytes(), &own_id).unwrap_or(block);
     }
-    block
+    if quota_bytes == 0 {
+        return block;
+    }
+    let quota = SiteQuota { site: &String::from_utf8_lossy(site.site_name().0), bytes_max: quota_bytes };
+    let mut counted = Vec::new();
+    set_header(&block, SITE_QUOTA_HEADER.as_bytes(), quota.to_string().as_bytes(), &mut counted);
+    counted
 }
 
 /// Whether the site could itself publish to the response topic that a block names.

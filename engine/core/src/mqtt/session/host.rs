@@ -74,6 +74,8 @@ pub(crate) enum Token {
     Retain(u64),
     /// Stores the client's message with this number for subscribers.
     Store(u64),
+    /// Asks whether a subscriber wants the batch that begins with the client's message with this number.
+    Probe(u64),
     /// Stores the client's message with this number in the user's stream at the destination with this index.
     Stream(u64, u16, Branch),
     /// Writes this version of the in-flight record.
@@ -91,6 +93,7 @@ impl Token {
         let (kind, number) = match self {
             Self::Retain(number) => (b'r', number),
             Self::Store(number) => (b's', number),
+            Self::Probe(number) => (b'c', number),
             Self::Stream(number, index, _) => (b'u', number << 16 | u64::from(index)),
             Self::Record(version) => (b'w', version),
             Self::Requeue(number) => (b'q', number.into()),
@@ -108,6 +111,7 @@ impl Token {
         Some(match kind {
             b'r' => Self::Retain(number),
             b's' => Self::Store(number),
+            b'c' => Self::Probe(number),
             b'u' => Self::Stream(number >> 16, number as u16, branch),
             b'w' => Self::Record(number),
             b'q' => Self::Requeue(number.try_into().ok()?),

@@ -9,10 +9,12 @@ use crate::mqtt::codec::properties::MESSAGE_EXPIRY;
 use crate::mqtt::codec::{reason, AckKind, PacketError, Publish, Reader, Version};
 use crate::mqtt::headers::{Block, MESSAGE_ID};
 use crate::mqtt::session::host::{Branch, Host, Parts, Token};
+use crate::mqtt::session::probe::Probe;
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::store::{Attempt, Failure, PubAck};
 use crate::mqtt::session::stream_copies::StreamCopies;
 use crate::protocol::publisher_header::{restamp, Stamp};
+use crate::protocol::qos2_id::{Qos2Id, RESENT_HEADER};
 use crate::protocol::{header_fields, NO_STREAM};
 use crate::subjects::reserved::{MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 
@@ -24,7 +26,7 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 const REJECTION_DELAY_NS: u64 = 250_000_000;
 /// A new leader answers the requests that have waited for it within this time. Repeating them would store them twice.
 const ELECTION_DELAY_NS: u64 = 500_000_000;
-/// Room for the `Nats-Msg-Id` header.
+/// Room for the headers that identify a QoS 2 message.
 const MESSAGE_ID_BYTES: usize = 52;
 
 /// A mapped and permitted message, with the headers of its copies.
@@ -76,9 +78,16 @@ impl Message {
     }
 
     /// Lets the streams drop a repetition. In the user's streams, an ID that the client has chosen takes precedence.
-    fn with_id(mut self, session: u64, number: u64) -> Self {
-        let line = format!("{MESSAGE_ID}:{session:016x}.{number:x}");
+    ///
+    /// `is_recorded` says that the session's record gets the number, and `is_restored` that the number comes from there.
+    /// A will is stored with the session, and any router may have published it before.
+    fn with_id(mut self, id: Qos2Id, is_recorded: bool, is_restored: bool) -> Self {
+        let may_be_stored = is_restored || self.is_will;
+        let line = format!("{MESSAGE_ID}:{}", id.format(is_recorded || may_be_stored));
         self.stored = with_header(self.stored, line.as_bytes());
+        if may_be_stored {
+            self.stored = with_header(self.stored, format!("{RESENT_HEADER}:1").as_bytes());
+        }
         if !header_fields(&self.live).any(|(name, _)| name == MESSAGE_ID.as_bytes()) {
             self.identified = with_header(self.live.clone(), line.as_bytes());
         }
@@ -184,8 +193,6 @@ enum Step {
     /// The user's streams come first, so that a message which they refuse reaches no subscriber.
     Streams,
     Retain,
-    /// Stores the first of several messages on one subject. If no consumer wants it, none wants the others.
-    Probe,
     Store,
     /// Streams that were announced during the other steps, as after a restart of the jetstream_node.
     LateStreams,
@@ -217,11 +224,14 @@ pub(super) struct Inbound {
     announced_streams: u64,
     /// No consumer wanted the last message that was stored.
     is_unwanted: bool,
+    probe: Probe,
     /// QoS 2 messages without a PUBREL, with the number in their `Nats-Msg-Id` until they are known to be stored.
     received: BTreeMap<u16, Option<u64>>,
     /// How many of them may be from earlier connections. The client's quota starts anew with each connection.
     restored: usize,
     last_number: u64,
+    /// The value that `last_number` had in the stored record.
+    last_restored_number: u64,
     /// PUBCOMP packets, with the version of the record that has forgotten their identifier.
     completions: VecDeque<(u64, u16, u8)>,
 }
@@ -250,7 +260,9 @@ impl Inbound {
                 self.last_number += 1;
                 Some(self.last_number)
             });
-            message = message.zip(number).map(|(message, number)| message.with_id(session, number));
+            message = message.zip(number).map(|(message, number)| {
+                message.with_id(Qos2Id { session, number }, record.is_enabled(), number <= self.last_restored_number)
+            });
         }
         self.queued_bytes += message.as_ref().map_or(0, Message::bytes);
         let version = if qos == 2 { record.version() } else { 0 };
@@ -280,7 +292,8 @@ impl Inbound {
     pub fn on_response(&mut self, host: &impl Host, token: Token, response: PubAck) {
         let (number, batch) = match (token, &mut self.batch) {
             (Token::Retain(number), Some(batch)) if batch.step == Step::Retain => (number, batch),
-            (Token::Store(number), Some(batch)) if matches!(batch.step, Step::Probe | Step::Store) => (number, batch),
+            (Token::Store(number), Some(batch)) if batch.step == Step::Store => (number, batch),
+            (Token::Probe(number), _) => return self.probe.on_response(number, &response),
             _ => return,
         };
         let item = number.checked_sub(self.first).and_then(|at| self.queue.get_mut(usize::try_from(at).ok()?));
@@ -349,12 +362,17 @@ impl Inbound {
             match batch.step {
                 _ if batch.unanswered > 0 => break,
                 Step::Record if !self.queue.iter().take(batch.length).all(is_recorded) => break,
-                Step::Record => self.begin_streams(host, batch.length, Step::Streams),
+                Step::Record => {
+                    self.begin_streams(host, batch.length, Step::Streams);
+                    self.begin_probe(host, batch.length);
+                }
                 Step::Streams if is_reading && self.queue.iter().take(batch.length).any(is_retained) => break,
                 Step::Streams => self.begin(host, batch.length, Step::Retain),
-                Step::Retain if self.may_probe(host, batch.length) => self.begin_probe(host, batch.length),
-                Step::Probe if self.is_unwanted => self.batch = Some(Batch { step: Step::Store, ..batch }),
-                Step::Retain | Step::Probe => self.begin(host, batch.length, Step::Store),
+                Step::Retain if self.probe.waits(host) => break,
+                Step::Retain if self.probe == Probe::Unwanted => {
+                    self.batch = Some(Batch { step: Step::Store, ..batch })
+                }
+                Step::Retain => self.begin(host, batch.length, Step::Store),
                 Step::Store if self.announced_streams != host.announced_streams() => {
                     self.begin_streams(host, batch.length, Step::LateStreams)
                 }
@@ -376,26 +394,23 @@ impl Inbound {
         self.batch = Some(Batch { length, step, unanswered, attempt: Attempt::new(host) });
     }
 
-    /// Whether the batch is a run of QoS 1 messages that probably no subscriber wants. A QoS 2 message must leave its ID
-    /// in the stream in any case.
-    fn may_probe(&self, host: &impl Host, length: usize) -> bool {
-        if !self.is_unwanted || length < 2 {
-            return false;
-        }
-        let Some(first) = self.queue.front().and_then(|item| item.message.as_ref()) else { return false };
-        let is_alike = |item: &Item| {
-            let has_subject = item.message.as_ref().is_some_and(|message| message.subject == first.subject);
-            item.qos == 1 && item.error.is_none() && has_subject
-        };
-        self.queue.iter().take(length).all(is_alike) && !host.is_stored_elsewhere(&first.subject)
+    /// Returns the subject of a batch that probably no subscriber wants, if a probe can spare it a wait or some writes.
+    ///
+    /// A QoS 2 message must leave its ID in the stream in any case. A client that subscribes after the probe and before
+    /// a message is retained would get that message in neither way.
+    fn find_probed_subject(&self, length: usize) -> Option<&[u8]> {
+        let first = self.queue.front().filter(|first| self.is_unwanted && (length > 1 || first.awaits_response))?;
+        let subject = &first.message.as_ref()?.subject;
+        let is_plain = |message: &Message| message.subject == *subject && message.retained.is_empty();
+        let is_alike = |item: &Item| item.qos == 1 && item.message.as_ref().is_some_and(is_plain);
+        self.queue.iter().take(length).all(is_alike).then_some(subject)
     }
 
-    fn begin_probe(&mut self, host: &impl Host, length: usize) {
-        self.is_unwanted = false;
-        if let Some(first) = self.queue.front_mut() {
-            first.awaits_response = true;
-        }
-        self.batch = Some(Batch { length, step: Step::Probe, unanswered: 1, attempt: Attempt::new(host) });
+    fn begin_probe(&mut self, host: &mut impl Host, length: usize) {
+        self.probe = match self.find_probed_subject(length) {
+            Some(subject) if !host.is_stored_elsewhere(subject) => Probe::send(host, subject, self.first),
+            _ => Probe::MayBeWanted,
+        };
     }
 
     fn begin(&mut self, host: &impl Host, length: usize, step: Step) {
@@ -503,6 +518,7 @@ impl Inbound {
 
     pub fn read_state(&mut self, state: &mut Reader<'_>) -> Result<(), PacketError> {
         self.last_number = state.u64()?;
+        self.last_restored_number = self.last_number;
         for _ in 0..state.u16()? {
             let (id, has_number) = (state.u16()?, state.u8()? != 0);
             self.received.insert(id, has_number.then(|| state.u64()).transpose()?);

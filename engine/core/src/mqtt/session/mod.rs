@@ -8,6 +8,7 @@ mod host;
 mod inbound;
 mod outbound;
 mod prepared;
+mod probe;
 mod record;
 mod responses;
 mod retained;
@@ -187,7 +188,7 @@ impl Session {
     pub fn on_response(&mut self, host: &mut impl Host, token: Token, arrival: &Arrival) -> Result<(), Failure> {
         let (headers, payload) = arrival.parts();
         match token {
-            Token::Retain(_) | Token::Store(_) => {
+            Token::Retain(_) | Token::Store(_) | Token::Probe(_) => {
                 self.inbound.on_response(host, token, PubAck::parse(payload, &host.store().domain))
             }
             Token::Stream(number, index, branch) => {

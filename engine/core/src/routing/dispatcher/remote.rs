@@ -8,6 +8,7 @@ use crate::monitoring::{Direction, Event};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::oversized::Oversized;
 use crate::protocol::publisher_header::without_stamp;
+use crate::protocol::site_quota::without_quota;
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::{overflow_bytes, LINK_BACKLOG_BYTES};
 use crate::routing::ack_subject;
@@ -46,11 +47,12 @@ impl Dispatcher<'_> {
         if !IS_FOR_SITE && conn.is_enrolled_site() {
             return self.forward_to_site(message, prefix, peer, queues);
         }
-        // A leafnode would close the connection on a message above its `max_payload`, which a stamp alone can cause.
+        // A leafnode would close the connection on a message above its `max_payload`, which a stamp or a quota can cause.
         let peer_max = conn.admission.leaf.peer_payload_max;
         let likely_max = if peer_max > 0 { peer_max } else { conn.admission.payload_max };
         if message.body.len() as u64 > likely_max && conn.kind.is_leaf() {
-            if let Some(headers) = without_stamp(message.parts().0) {
+            let block = message.parts().0;
+            if let Some(headers) = without_quota(block).or_else(|| without_stamp(block)) {
                 return self.forward_unstamped::<IS_FOR_SITE>(
                     message,
                     &headers,
