@@ -272,7 +272,7 @@ class JetStreamService:
     # Declared streams.
 
     def _configure_declarations(self, options: Options) -> None:
-        if self._declarations is None and options.fleet.declarations:
+        if self._declarations is None and (options.fleet.declarations or options.fleet.edge):
             from services.jetstream_node.declarations.applier import (
                 DeclarationApplier,  # Lazy import: few nodes have any.
             )
@@ -281,6 +281,8 @@ class JetStreamService:
             self._has_declarations.set()
         if self._declarations is not None:
             self._declarations.configure(options)
+        else:
+            self._core.nodes.update_local(template="")
 
     async def _apply_declarations(self, served: trio.Event) -> None:
         await served.wait()

@@ -40,7 +40,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--to-subject",
         metavar="SUBJECT",
-        help="publish on this subject of the origin, if it sourced the message or its transform cannot be reversed",
+        help="publish on this subject of the origin, in place of the letter's own",
     )
     add_json_option(parser)
     add_connection_options(parser)

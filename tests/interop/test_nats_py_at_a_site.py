@@ -11,7 +11,7 @@ import trio
 from tests.interop import test_jetstream_nats_py as scenarios
 from tests.interop.test_nats_py import connected, in_asyncio
 from tests.kit.deployments import Deployment, deployment
-from tests.kit.edge_hub import EdgeHub
+from tests.kit.edge_hub import TEMPLATE, EdgeHub
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.servers import ServerKind
@@ -22,7 +22,7 @@ def enrolled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
     """The hub `n1` and its site `shop`, which has mirrored one setting."""
 
     async def set_up(fleet: Deployment) -> None:
-        site = await EdgeHub(fleet).enrol("shop")
+        site = await EdgeHub(fleet, edge=TEMPLATE + "objects { firmware { hub {} } }").enrol("shop")
         async with jetstream_client(fleet["n1"]) as center, jetstream_client(site) as shop:
             await center.publish("$KV.settings.colour", b"blue")
             await shop.wait_for_messages("KV_settings", 1)
@@ -52,6 +52,18 @@ async def test_nats_py_lists_and_watches_a_mirrored_bucket(enrolled: Deployment)
         assert await bucket.keys() == ["colour"]
         entry = await (await bucket.watch("colour")).updates()
         assert entry is not None and entry.value == b"blue"
+
+
+@in_asyncio
+async def test_nats_py_reads_a_file_that_the_hub_has_sent_down(enrolled: Deployment) -> None:
+    content = bytes(range(256)) * 2000
+    async with connected(enrolled["n1"]) as center, connected(enrolled["shop"]) as shop:
+        store = await shop.jetstream().object_store("firmware")
+        watcher = await store.watch()
+        await (await center.jetstream().object_store("firmware")).put("image", content)
+        while await watcher.updates(timeout=30) is None:
+            pass  # The end of the objects that the store had before.
+        assert (await store.get("image")).data == content
 
 
 async def test_one_consumer_takes_acks_from_the_site_and_from_the_hub(enrolled: Deployment) -> None:

@@ -63,10 +63,13 @@ USED_DURING_LOAD = {
     "EdgeOptions.max_copy_bytes": "becomes metadata of the copies of a site",
     "EdgeOptions.streams": "become the declarations of a site and of its hub",
     "EdgeOptions.buckets": "as above",
+    "EdgeOptions.objects": "as above",
     "SiteStream.site": "as above",
     "SiteStream.hub": "as above",
     "SiteStream.origin": "as above",
     "SiteStream.unsent": "as above",
+    "SiteStream.merged": "as above",
+    "SiteCommands.site": "as above",
     "AccountClaims.issued_s": "acts on monitoring alone: when the expiry becomes a problem",
     "Options.tls_from_flags": "refuses a reload",
 }

@@ -10,11 +10,18 @@ import trio
 from msgspec import Struct
 
 from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.declarations.changes import DeclarationError, find_obstacle, plan_update
+from services.jetstream_node.declarations.changes import (
+    DeclarationError,
+    find_obstacle,
+    find_template_obstacle,
+    plan_update,
+)
 from services.jetstream_node.declarations.checks import DeclaredStream, check_declarations, digest_declarations
+from services.jetstream_node.declarations.hub_template import HubTemplate
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.sources import list_sources
 from services.jetstream_node.transport.router_link import RouterLink
 from services.jetstream_node.wiring import Api, Core
 from services.shared.config.options.node import Options
@@ -39,12 +46,17 @@ class _Situation(NamedTuple):
     obstacle: str
     led_term: int | None
     """The term in which this node leads the meta group, if it does."""
+    template_obstacle: str
+    has_old_nodes: bool
+    """A node has not announced its template, so the hub's streams stay as they are."""
 
 
 class _Pending(Struct):
     """A declaration whose stream is not known to be as declared."""
 
-    stream: DeclaredStream
+    name: StreamName
+    own: DeclaredStream | None
+    """None for a stream of the edge template, whose declaration follows from the streams that exist."""
     due_at: float = 0
     pause_s: float = RETRY_MIN_S
 
@@ -62,6 +74,7 @@ class DeclarationApplier:
         self._look_up = look_up
         self._has_resolver = False
         self._declared: list[DeclaredStream] = []
+        self._template: HubTemplate | None = None
         self._reloads = 0
         self._reloaded = trio.Event()
         self._unapplied: dict[StreamName, UnappliedDeclaration] = {}
@@ -74,7 +87,9 @@ class DeclarationApplier:
         """Take the declarations of a start or a reload. They must have been checked."""
         self._declared = check_declarations(options.fleet.declarations, options)
         self._has_resolver = options.operators.has_dynamic_resolver
-        self._core.nodes.update_local(declarations=digest_declarations(self._declared))
+        self._template = None if options.fleet.edge is None else HubTemplate(options.fleet.edge, options)
+        template = "" if self._template is None else self._template.digest
+        self._core.nodes.update_local(declarations=digest_declarations(self._declared), template=template)
         self._core.nodes.announce()
         self._reloads += 1
         self._reloaded.set()
@@ -84,28 +99,43 @@ class DeclarationApplier:
 
     async def run(self) -> None:
         """Run until cancelled. The node must have caught up with the meta log."""
-        situation, pending, applied = None, list[_Pending](), 0
+        situation, pending, applied = None, dict[StreamName, _Pending](), 0
         while True:
             self._reloaded = trio.Event()
-            if (current := self._observe()) != situation:
-                situation, pending = current, [_Pending(each) for each in self._declared]
-                names, self._groups = {each.name for each in self._declared}, {}
-                self._unapplied = {name: each for name, each in self._unapplied.items() if name in names}
-                await self._load_accounts({name.account for name in names})
-            elif applied != (applied := self._core.meta.machine.applied):
-                pending += map(_Pending, self._take_replaced())
-            pending = [each for each in pending if not await self._settle(each, current)]
+            has_changed = applied != (applied := self._core.meta.machine.applied)
+            if is_new := (current := self._observe()) != situation:
+                situation, self._groups = current, {}
+                pending = {each.name: _Pending(each.name, each) for each in self._declared}
+                await self._load_accounts({name.account for name in pending})
+            elif has_changed:
+                pending |= {each.name: _Pending(each.name, each) for each in self._take_replaced()}
+            for name in self._list_due_hub_streams(current, is_new=is_new, has_changed=has_changed):
+                pending.setdefault(name, _Pending(name, None))
+            self._unapplied = {name: each for name, each in self._unapplied.items() if name in pending}
+            pending = {name: each for name, each in pending.items() if not await self._settle(each, current)}
             self.has_tried.set()
             with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
                 await self._reloaded.wait()
 
+    def _list_due_hub_streams(self, situation: _Situation, *, is_new: bool, has_changed: bool) -> list[StreamName]:
+        """Only the leader looks at them, unless there is an obstacle to report. The node's own declarations come first."""
+        template = self._template
+        has_obstacle = situation.obstacle or situation.template_obstacle
+        if template is None or situation.has_old_nodes or not (has_obstacle or situation.led_term is not None):
+            return []
+        due = template.restart() if is_new else []
+        account = self._core.registry.find_account(template.account)
+        if account is not None and (is_new or has_changed or template.awaits_copies):
+            due += template.take_due(account.streams, trio.current_time())
+        own = {each.name for each in self._declared}
+        return [name for stream in due if (name := StreamName(template.account, stream)) not in own]
+
     def _take_replaced(self) -> Iterator[DeclaredStream]:
-        """A deleted stream stays away, unless it is a site's mirror. Nobody is at the site to reload its server."""
+        """A deleted stream stays away, unless a site fills it from its hub. Nobody is there to reload its server."""
         for each in self._declared:
             if each.name not in self._groups or (group := self._find_group(each.name)) == self._groups[each.name]:
                 continue
-            mirror = each.config.mirror
-            if group is not None or (mirror is not None and mirror.external.api == MIRROR_API):
+            if group is not None or any(source.external.api == MIRROR_API for source in list_sources(each.config)):
                 del self._groups[each.name]
                 yield each
 
@@ -132,16 +162,20 @@ class DeclarationApplier:
         knows_majority = not members or 2 * sum(node.node_id in members for node in online) > len(members)
         leads = core.leaders.is_leader(META) and knows_majority
         obstacle = core.nodes.conflict or find_obstacle(online, self._router.stance)
-        return _Situation(self._reloads, obstacle, core.leaders.term(META) if leads else None)
+        led_term = core.leaders.term(META) if leads else None
+        if self._template is None:
+            return _Situation(self._reloads, obstacle, led_term, "", has_old_nodes=False)
+        has_old_nodes = any(node.template is None for node in online)
+        return _Situation(self._reloads, obstacle, led_term, find_template_obstacle(online), has_old_nodes)
 
     async def _settle(self, pending: _Pending, situation: _Situation) -> bool:
         """Try a declaration if that is due. Return whether this node has nothing more to do for it."""
         if trio.current_time() < pending.due_at:
             return False
         await trio.lowlevel.checkpoint()
-        name = pending.stream.name
+        name = pending.name
         try:
-            if not await self._apply(pending.stream, situation):
+            if not await self._apply(pending, situation):
                 return False
         except DeclarationError as error:
             self._report(name, str(error))
@@ -156,20 +190,31 @@ class DeclarationApplier:
         pending.due_at, pending.pause_s = trio.current_time() + pending.pause_s, min(2 * pending.pause_s, RETRY_MAX_S)
         return False
 
-    async def _apply(self, declared: DeclaredStream, situation: _Situation) -> bool:
+    async def _apply(self, pending: _Pending, situation: _Situation) -> bool:
         """Return False if the situation has changed meanwhile."""
-        account, name = self._find_account(declared.name.account), declared.name.stream
-        if situation.obstacle and not self._is_as_declared(declared, account):
-            raise DeclarationError(situation.obstacle)
-        if situation.obstacle or situation.led_term is None:
+        account, name = self._find_account(pending.name.account), pending.name.stream
+        obstacle = situation.obstacle or ("" if pending.own else situation.template_obstacle)
+        if (obstacle or not pending.own) and self._is_as_declared(self._declare(pending, account), account):
+            return True
+        if obstacle and not pending.own and self._is_reported(obstacle, besides=pending.name):
+            return True  # One report stands for the streams of all sites.
+        if obstacle:
+            raise DeclarationError(obstacle)
+        if situation.led_term is None:
             return True
         # Under this lock, no client changes the stream between the comparison and the update.
         async with self._api.server.lock_stream(account, name):
             if not await self._api.router.leads_meta_group() or self._observe() != situation:
                 return False
             with self._api.terms.confine(self._api.terms.current(META)):
-                await self._create_or_update(declared, account)
+                if (declared := self._declare(pending, account)) is not None:
+                    await self._create_or_update(declared, account)
         return True
+
+    def _declare(self, pending: _Pending, account: Account) -> DeclaredStream | None:
+        if pending.own is not None or self._template is None:
+            return pending.own
+        return self._template.declare(pending.name.stream, account.streams)
 
     def _find_account(self, name: str) -> Account:
         account = self._core.registry.find_account(name)
@@ -181,7 +226,9 @@ class DeclarationApplier:
             raise DeclarationError("The account has no JetStream. Enable it, or declare another `account`")
         return account
 
-    def _is_as_declared(self, declared: DeclaredStream, account: Account) -> bool:
+    def _is_as_declared(self, declared: DeclaredStream | None, account: Account) -> bool:
+        if declared is None:
+            return True
         stream = account.find_stream(declared.name.stream)
         try:
             return stream is not None and not plan_update(declared, stream, account, self._core.settings.options.limits)
@@ -201,6 +248,9 @@ class DeclarationApplier:
             await self._api.streams.update(build_request(update.config))
             text = f"JetStream has updated the declared stream '{account.name} > {name}': {', '.join(update.fields)}"
             log.info(text, About(account.name, name))
+
+    def _is_reported(self, reason: str, *, besides: StreamName) -> bool:
+        return any(each.reason == reason for name, each in self._unapplied.items() if name != besides)
 
     def _report(self, name: StreamName, reason: str) -> None:
         before = self._unapplied.get(name)

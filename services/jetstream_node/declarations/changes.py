@@ -53,10 +53,12 @@ def plan_update(declared: DeclaredStream, stream: Stream, account: Account, limi
     if not (fields := sorted(name for name in declared.fields if getattr(new, name) != getattr(old, name))):
         return None
     validate_update(old, new)
-    if losses := list(list_losses(old, new)):
+    accepted = replace(old, **{name: getattr(new, name) for name in declared.confirmed if name in declared.fields})
+    if losses := list(list_losses(accepted, new)):
         raise DeclarationError(
             f"It could lose messages, because it {' and '.join(losses)}. "
-            "Change the declaration, or make this change yourself, for example with `nats stream edit`"
+            "Change the declaration, repeat each such field with its value in the declaration's `confirm` block, "
+            "or make this change yourself, for example with `nats stream edit`"
         )
     return Update(wanted, fields)
 
@@ -110,5 +112,15 @@ def find_obstacle(online: Sequence[Announcement], stance: Stance) -> str:
         return (
             f"The declarations of {online[0].name} differ from those of {', '.join(others[:_NODES_NAMED_MAX])}. "
             "Give all JetStream nodes the same ones, and reload them"
+        )
+    return ""
+
+
+def find_template_obstacle(online: Sequence[Announcement]) -> str:
+    """Like `find_obstacle`, for the hub's side of the edge template. A node of release 1.2.0 announces none."""
+    if others := sorted(node.name for node in online if node.template not in (None, online[0].template)):
+        return (
+            f"The edge template of {online[0].name} differs from that of {', '.join(others[:_NODES_NAMED_MAX])}. "
+            "Give all JetStream nodes the same edge block, and reload them"
         )
     return ""

@@ -19,31 +19,31 @@ from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.subject_index import find_first_pair
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, jetstream_limits_by_account, system_account
 from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.declared_json import build_bucket_defaults
+from services.shared.config.declared_json import DOMAIN_PLACEHOLDER, build_bucket_defaults
 from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
+from services.shared.config.options.declarations import DeclaredField, EdgeOptions, StreamDeclaration
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
-from services.shared.config.site_template import list_hub_streams, list_site_streams
+from services.shared.config.site_template import list_hub_streams, list_merged_streams, list_site_streams
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.system.reports import StreamName
 from services.shared.wire.go_json.decoding import decode_request
-from services.shared.wire.jetstream_values import STAGED_KEY
+from services.shared.wire.jetstream_values import CONFIRMED_KEY, STAGED_KEY
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.quote import quote
 
-DOMAIN_PLACEHOLDER: Final = b"{{domain()}}"
-"""Stands for the node's JetStream domain in any text, because a variable cannot be a part of a subject."""
 _DIGEST_CHARS: Final = 16
 _SAMPLE_SITE: Final = "SITE"
 
 
-class DeclaredStream(Struct, frozen=True, kw_only=True):
+class DeclaredStream(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A checked declaration. A new stream gets `config`, and an existing one only the `fields` that it names."""
 
     name: StreamName
     config: StreamConfig
     fields: frozenset[str]
+    confirmed: tuple[str, ...] = ()
+    """The fields that are applied even if that removes messages."""
 
 
 def check_declarations(declarations: Iterable[StreamDeclaration], options: Options) -> list[DeclaredStream]:
@@ -61,7 +61,10 @@ def check_declarations(declarations: Iterable[StreamDeclaration], options: Optio
         origins[name] = declaration.origin
         subjects.setdefault(name.account, []).extend(_Subject(each, declaration) for each in normalized.subjects)
         fields = frozenset(field.name for field in declaration.fields)
-        checked.append(DeclaredStream(name=name, config=config, fields=fields))
+        metadata = dict(config.metadata)
+        confirmed = (*declaration.confirmed, *metadata.pop(CONFIRMED_KEY, "").split())
+        config = replace(config, metadata=metadata)
+        checked.append(DeclaredStream(name=name, config=config, fields=fields, confirmed=confirmed))
     for each in subjects.values():
         _check_no_overlap(each)
     return checked
@@ -69,16 +72,33 @@ def check_declarations(declarations: Iterable[StreamDeclaration], options: Optio
 
 def check_options(options: Options) -> None:
     """Check the node's own declarations, and those of its template for edge sites. Raise ValueError."""
-    check_declarations(options.fleet.declarations, options)
-    if (edge := options.fleet.edge) is not None:
-        # The sites and this node's cluster have limits of their own, which the API applies.
-        site = Options(jetstream=JetStreamOptions(), js_domain=replace(options.js_domain, name=_SAMPLE_SITE))
-        hub = replace(site, cluster=ClusterOptions(port=1))
-        for declarations, node in (
-            (list_site_streams(edge, _SAMPLE_SITE), site),
-            (list_hub_streams(edge, _SAMPLE_SITE), hub),
-        ):
-            check_declarations([replace(each, account=GLOBAL_ACCOUNT) for each in declarations], node)
+    own = check_declarations(options.fleet.declarations, options)
+    if (edge := options.fleet.edge) is None:
+        return
+    # The sites and this node's cluster have limits of their own, which the API applies.
+    site_streams = [replace(each, account=GLOBAL_ACCOUNT) for each in list_site_streams(edge, _SAMPLE_SITE)]
+    check_declarations(site_streams, Options(jetstream=JetStreamOptions()))
+    _check_hub_side(edge)
+    names = {each.name for each in own}
+    for each in list_merged_streams(edge):
+        if StreamName(edge.account, each.name) in names:
+            with _located(each, each.origin):
+                raise ValueError("fleet { streams } declares it too; move its fields into the hub block")
+
+
+def check_hub_declarations(declarations: Iterable[StreamDeclaration]) -> list[DeclaredStream]:
+    """Like `check_declarations`, for the hub's side of the template. The results name the global account."""
+    hub = Options(jetstream=JetStreamOptions(), cluster=ClusterOptions(port=1))
+    return check_declarations([replace(each, account=GLOBAL_ACCOUNT) for each in declarations], hub)
+
+
+def _check_hub_side(edge: EdgeOptions) -> list[DeclaredStream]:
+    return check_hub_declarations([*list_hub_streams(edge, _SAMPLE_SITE), *list_merged_streams(edge)])
+
+
+def digest_template(edge: EdgeOptions) -> str:
+    """Like `digest_declarations`, for the hub's side of the template."""
+    return digest_declarations(_check_hub_side(edge))
 
 
 def digest_declarations(streams: Iterable[DeclaredStream]) -> str:
@@ -103,9 +123,9 @@ def _build_config(declaration: StreamDeclaration, *, domain: str) -> StreamConfi
         with _located(declaration, field.origin):
             if field.name not in StreamConfig.__struct_fields__:
                 raise ValueError(f"unknown field {quote(field.name)}")
-            if DOMAIN_PLACEHOLDER in field.json and not domain:
-                raise ValueError(f"{DOMAIN_PLACEHOLDER.decode()} needs `jetstream {{ domain }}`")
-            value = field.json.replace(DOMAIN_PLACEHOLDER, encode_json(domain)[1:-1])
+            if DOMAIN_PLACEHOLDER.encode() in field.json and not domain:
+                raise ValueError(f"{DOMAIN_PLACEHOLDER} needs `jetstream {{ domain }}`")
+            value = field.json.replace(DOMAIN_PLACEHOLDER.encode(), encode_json(domain)[1:-1])
             body = b'{"%b":%b}' % (field.name.encode(), value)
             try:
                 values[field.name] = getattr(decode_request(body, StreamConfig, strict=True), field.name)

@@ -72,6 +72,8 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """The node answers API requests itself, so its peers need not wait for a hub."""
     declarations: str = ""
     """A digest of the streams that the node's configuration declares. Empty if there are none."""
+    template: str | None = None
+    """The same for the hub's side of the edge template. None until the node has read it, and from release 1.2.0."""
 
     @property
     def home(self) -> str:

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.config.compiler import listener_urls
+from services.router.edge.commands import CommandQueue
 from services.router.edge.hub_streams import create_hub_streams
 from services.router.edge.records import REPLICAS, SiteRecords
 from services.router.jetstream.client import JetStreamClient
@@ -20,7 +21,12 @@ from services.shared.config.options.declarations import EdgeOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
 from services.shared.config.site_servers import find_servers_error, replicate_template
-from services.shared.config.site_template import build_site_template, list_hub_streams, list_site_streams
+from services.shared.config.site_template import (
+    build_site_template,
+    list_hub_streams,
+    list_merged_streams,
+    list_site_streams,
+)
 from services.shared.config.urls import parse_leaf_url
 from services.shared.files.site_ca import SiteCaError, read_site_ca
 from services.shared.identity.nkeys import KeyKind, is_public
@@ -80,12 +86,16 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         if earlier is not None and earlier.servers and not request.servers:
             warnings.append(f"{name} was a cluster, and without --servers it is now one server")
         await create_hub_streams(self.client, hub_streams := list_hub_streams(self.edge, name))
+        if earlier is not None:
+            await self._provide_commands(replace(earlier, group=invite(earlier).group))
+        else:
+            await self._provide_commands(invite(None), is_new_site=True)
         return SiteResponse(
             records=[await self._change(name, invite)],
             warnings=warnings + self._list_warnings(),
             hub=hub,
             site_streams=[build_api_config(each) for each in list_site_streams(self.edge, name)],
-            hub_streams=[each.name for each in hub_streams],
+            hub_streams=[each.name for each in (*hub_streams, *list_merged_streams(self.edge))],
         )
 
     async def revoke(self, request: RevokeSite) -> SiteResponse:
@@ -93,7 +103,13 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
 
     async def set_group(self, request: SetGroup) -> SiteResponse:
         self._check_group(request.group)
-        return await self._update(request.name, lambda old: replace(old, group=request.group))
+        response = await self._update(request.name, lambda old: replace(old, group=request.group))
+        await self._provide_commands(response.records[0])
+        return response
+
+    async def _provide_commands(self, record: SiteRecord, *, is_new_site: bool = False) -> None:
+        if self.edge.commands is not None:
+            await CommandQueue(self.client, self.edge.commands, record).provide(is_new_site=is_new_site)
 
     async def list_sites(self, request: ListSites) -> SiteResponse:
         page = list[SiteRecord]()

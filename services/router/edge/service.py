@@ -68,7 +68,7 @@ class _Store:
         self.version: bytes | None = None
         self.known: dict[str, SiteRecord] = {}
         core.engine.unsubscribe(MIRROR_TAG)
-        core.engine.subscribe(self.number, f"{MIRROR_API}.CONSUMER.CREATE.>".encode(), MIRROR_TAG)
+        core.engine.subscribe(self.number, f"{MIRROR_API}.CONSUMER.>".encode(), MIRROR_TAG)
 
 
 class EdgeService:

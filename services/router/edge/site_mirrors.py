@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 import trio
 
 from services.router.edge.admin import EnrolmentError
-from services.router.edge.mirrors import REQUEST_BYTES_MAX, open_mirror, remove_forbidden_consumers
+from services.router.edge.commands import CommandQueue
+from services.router.edge.mirrors import REQUEST_BYTES_MAX, MirrorResponse, open_mirror, remove_forbidden_consumers
 from services.router.edge.records import SiteRecords
 from services.router.edge.stream_provider import SiteAccount
 from services.router.jetstream.client import StoreError
@@ -20,12 +21,14 @@ from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.system.enrolment import SiteRecord
 from services.shared.telemetry.boundary import Boundary
+from services.shared.wire.edge import MIRROR_API
 
 REQUESTS_MAX: Final = 16
 """For each site. A mirror repeats a request that is dropped."""
 REVIEWS_AT_ONCE: Final = 8
 """Logins share the router's requests to JetStream, so reviews must leave most of them free."""
 REVIEW_RETRY_S: Final = 5.0
+_RESUME_COMMANDS: Final = f"{MIRROR_API}.CONSUMER.RESET.".encode()
 
 
 class _Request(NamedTuple):
@@ -33,6 +36,7 @@ class _Request(NamedTuple):
     account: int
     reply: bytes
     body: bytes
+    resumes_commands: bool
 
 
 class _Site:
@@ -72,7 +76,11 @@ class SiteMirrors:
         if site.requests < REQUESTS_MAX:
             site.requests += 1
             # One byte more than the limit is enough to have the request refused.
-            request = _Request(message.sender, message.account, message.reply, message.payload[: REQUEST_BYTES_MAX + 1])
+            body, resumes_commands = (
+                message.payload[: REQUEST_BYTES_MAX + 1],
+                message.subject.startswith(_RESUME_COMMANDS),
+            )
+            request = _Request(message.sender, message.account, message.reply, body, resumes_commands)
             self._nursery.start_soon(self._serve, site, request, name="site mirror")
 
     def review(self, name: str) -> None:
@@ -95,9 +103,13 @@ class SiteMirrors:
             async with site.lock:
                 account = await self._open_account()
                 if (record := self._enrolled.get(request.cid)) is not None:
-                    rights = list_mirror_rights(account.edge, record.name, record.group)
-                    site.rights |= rights
-                    if response := await open_mirror(account.client, record.name, rights, request.body):
+                    if request.resumes_commands:
+                        response = await _resume_commands(account, record.name)
+                    else:
+                        rights = list_mirror_rights(account.edge, record.name, record.group)
+                        site.rights |= rights
+                        response = await open_mirror(account.client, record.name, rights, request.body)
+                    if response:
                         message = Message(request.account, request.reply, response.payload, b"", response.headers)
                         self._core.engine.publish([message])
         site.requests -= 1
@@ -126,3 +138,12 @@ class SiteMirrors:
                 names = dict.fromkeys([*known.consumers, *present.consumers])
                 await remove_forbidden_consumers(account.client, stream, names, present)
         site.rights = rights
+
+
+async def _resume_commands(account: SiteAccount, name: str) -> MirrorResponse | None:
+    """The record is read anew, because the site's group may have changed since its login."""
+    record = (await SiteRecords(account.client).read(name)).record
+    if account.edge.commands is None or record is None or record.revoked_s:
+        return None
+    response = await CommandQueue(account.client, account.edge.commands, record).resume()
+    return None if response is None else MirrorResponse(response.headers, response.payload)

@@ -128,7 +128,10 @@ def authorize_site(record: SiteRecord, policy: LeafPolicy, kind: ConnectionType,
         return None
     grant = combine_grants(policy.edge, record.name, record.group)
     mirrors = list_mirror_rights(policy.edge, record.name, record.group)
-    permissions = _build_permissions(record.name, grant, mirrors, f"{domain or '_'}.{short_hash(account.name)}")
+    hub_scope = f"{domain or '_'}.{short_hash(account.name)}"
+    permissions = _build_permissions(record.name, grant, mirrors, hub_scope)
+    if policy.edge.commands is not None:
+        permissions = _add_commands(permissions, record.name, policy.edge.commands.hub.name, hub_scope=hub_scope)
     limits = effective_limits(account, policy.directory)
     return Authorized(
         account=account,
@@ -167,6 +170,17 @@ def _build_permissions(site: str, grant: SiteGrant, mirrors: Mapping[str, Mirror
     )
 
 
+def _add_commands(granted: Permissions, site: str, stream: str, *, hub_scope: str) -> Permissions:
+    """Let the site resume the consumer of its commands, and confirm what it has stored."""
+    consumer, publish = subjects.format_command_consumer(site), granted.publish or SubjectPermission()
+    added = (
+        f"{subjects.MIRROR_API}.CONSUMER.RESET.{stream}.{consumer}",
+        *_list_mirror_subjects({stream: MirrorRight([consumer], [])}, hub_scope),
+    )
+    allow = tuple(dict.fromkeys((*(publish.allow or ()), *added)))
+    return replace(granted, publish=replace(publish, allow=allow))
+
+
 def _list_mirrored_keys(mirrors: Mapping[str, MirrorRight]) -> Iterator[str]:
     """An account that restricts reads needs these subjects for the mirror of a bucket."""
     for stream, right in mirrors.items():
@@ -197,4 +211,4 @@ def build_announced_permissions(site: str, granted: Permissions) -> Permissions:
 def encode_fixed_interest(site: str) -> bytes:
     """Return the interest that no subscription at the hub stands for."""
     replies = encode_operation("LS+", f"{subjects.format_hub_reply_prefix(site)}.>")
-    return replies + encode_operation("LS+", f"{subjects.MIRROR_API}.CONSUMER.CREATE.>")
+    return replies + encode_operation("LS+", f"{subjects.MIRROR_API}.CONSUMER.>")

@@ -2,15 +2,33 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from typing import Final
 
-from services.shared.config.options.declarations import StreamDeclaration
+from msgspec.structs import replace
+
+from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.untrusted_json import parse_json
 
 BUCKET_PREFIX: Final = "KV_"
+OBJECTS_PREFIX: Final = "OBJ_"
+DOMAIN_PLACEHOLDER: Final = "{{domain()}}"
+"""Stands for the node's JetStream domain in any text, because a variable cannot be a part of a subject."""
+SITE_PLACEHOLDER: Final = "{{site()}}"
 DURATION_FIELDS: Final = ("max_age", "ttl", "duplicate_window", "subject_delete_marker_ttl", "inactive_threshold")
+
+
+def read_field(declaration: StreamDeclaration, name: str) -> object:
+    """Return the JSON value of a field, or None if it is not declared."""
+    return next((parse_json(each.json) for each in declaration.fields if each.name == name), None)
+
+
+def set_field(declaration: StreamDeclaration, name: str, value: object) -> StreamDeclaration:
+    """Return the declaration with this JSON value in a field."""
+    others = (each for each in declaration.fields if each.name != name)
+    return replace(declaration, fields=(*others, DeclaredField(name, json.dumps(value).encode(), declaration.origin)))
 
 
 def build_bucket_defaults(stream: str, *, is_mirror: bool) -> JsonObject:

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from services.shared.config.copy_rules import EVERYTHING, read_subject_settings
+from services.shared.config.declared_json import SITE_PLACEHOLDER
 from services.shared.config.options.declarations import EdgeOptions, SiteGrant
-from services.shared.config.site_template import SITE_PLACEHOLDER, list_mirror_consumers, list_site_streams
+from services.shared.config.site_template import list_mirror_consumers, list_site_streams
 from services.shared.subjects.tokens import covers, is_valid_subject
 
 
@@ -35,8 +36,7 @@ def list_mirror_rights(edge: EdgeOptions, site: str, group: str) -> dict[str, Mi
     for declaration in list_site_streams(edge, site):
         mirror = read_subject_settings(declaration).mirror
         if mirror is not None and mirror.name in rights:
-            # The site replaces this placeholder when it reads its template.
-            rights[mirror.name].filters.extend(each.replace("{{domain()}}", site) for each in mirror.list_filters())
+            rights[mirror.name].filters.extend(mirror.list_filters())
     for grant in (edge.grant, edge.groups.get(group, SiteGrant()), edge.sites.get(site, SiteGrant())):
         for stream in grant.mirror:
             rights[stream.replace(SITE_PLACEHOLDER, site)].filters.append(EVERYTHING)

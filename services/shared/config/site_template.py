@@ -9,20 +9,32 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.shared.config.copy_rules import ANY_SITE, confine_copy
-from services.shared.config.declared_json import build_fleet_block
+from services.shared.config.declared_json import (
+    DOMAIN_PLACEHOLDER,
+    SITE_PLACEHOLDER,
+    build_fleet_block,
+    read_field,
+    set_field,
+)
 from services.shared.config.options.declarations import (
-    DeclaredField,
     EdgeOptions,
+    SiteCommands,
     SiteGrant,
     SiteStream,
     StreamDeclaration,
 )
-from services.shared.wire.edge import MIRROR_API, format_downward_prefix, format_mirror_consumer, format_upward_prefix
+from services.shared.wire.edge import (
+    MIRROR_API,
+    format_command_consumer,
+    format_command_delivery,
+    format_downward_prefix,
+    format_mirror_consumer,
+    format_upward_prefix,
+)
 from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
+from services.shared.wire.jetstream_values import CONFIRMED_KEY, COPY_KEY, UNSENT_KEY
 from services.shared.wire.untrusted_json import parse_json
 
-SITE_PLACEHOLDER: Final = "{{site()}}"
 TEMPLATE_BYTES_MAX: Final = 32 << 10
 """The hub sends a site its template in one INFO line."""
 MIRRORS_MAX: Final = 4
@@ -62,11 +74,27 @@ def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
         declaration = each.site
         if each.origin:
             mirror = next(parse_json(field.json) for field in declaration.fields if field.name == "mirror")
-            declaration = _set_field(declaration, "mirror", mirror | {"external": external})
+            declaration = set_field(declaration, "mirror", mirror | {"external": external})
         elif not declaration.is_bucket:
             declaration = _name_copy(each, site)
-        streams.append(_fill_in(declaration, site))
-    return streams
+        streams.append(declaration)
+    if edge.commands is not None:
+        streams.append(_source_commands(edge.commands, site))
+    return [_fill_in(_pass_on_confirmation(each), site) for each in streams]
+
+
+def _source_commands(commands: SiteCommands, site: str) -> StreamDeclaration:
+    """The hub's consumer has the filters and the position, so the declaration is the same in every group."""
+    consumer = {"name": format_command_consumer(site), "deliver_subject": format_command_delivery(site)}
+    source = {"name": commands.hub.name, "external": {"api": MIRROR_API}, "consumer": consumer}
+    return set_field(commands.site, "sources", [source])
+
+
+def _pass_on_confirmation(declaration: StreamDeclaration) -> StreamDeclaration:
+    metadata = read_field(declaration, "metadata") or {}
+    if not declaration.confirmed or not isinstance(metadata, dict):
+        return declaration
+    return set_field(declaration, "metadata", metadata | {CONFIRMED_KEY: " ".join(declaration.confirmed)})
 
 
 def _format_copy_name(stream: SiteStream, site: str) -> str:
@@ -79,24 +107,44 @@ def _name_copy(stream: SiteStream, site: str) -> StreamDeclaration:
     if not isinstance(metadata, dict):
         return stream.site  # The check of the declaration refuses it.
     if stream.hub is None:
-        return _set_field(stream.site, "metadata", {COPY_KEY: ""} | metadata)
+        return set_field(stream.site, "metadata", {COPY_KEY: ""} | metadata)
     keys = {COPY_KEY: _format_copy_name(stream, site), UNSENT_KEY: stream.unsent}
-    return _set_field(stream.site, "metadata", metadata | keys)
+    return set_field(stream.site, "metadata", metadata | keys)
 
 
 def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
-    """Return the hub's copies of the site's streams, and the origins of its mirrors."""
+    """Return the hub's copies of the site's streams, and the origins of its mirrors and its commands."""
     external = {"api": f"$JS.{site}.API", "deliver": format_upward_prefix(site)}
     streams, site_streams = dict[str, StreamDeclaration](), list_site_streams(edge, ANY_SITE)
     for each in edge.template:
         if each.hub is not None:
             hub = replace(each.hub, name=each.origin or _format_copy_name(each, site))
             if not each.origin:
-                hub = _set_field(hub, "sources", [{"name": each.site.name, "external": external}])
+                hub = set_field(hub, "sources", [{"name": each.site.name, "external": external}])
                 origin = each.site.name.replace(SITE_PLACEHOLDER, ANY_SITE)
-                hub = confine_copy(hub, origin=origin, site_streams=site_streams, bytes_max=edge.max_copy_bytes)
+                # A merged stream takes only subjects that name their site, which the site's other streams need not do.
+                feeding = [stream for stream in site_streams if each.merged is None or stream.name == origin]
+                hub = confine_copy(hub, origin=origin, site_streams=feeding, bytes_max=edge.max_copy_bytes)
             streams[hub.name] = _fill_in(hub, site)
+    if edge.commands is not None:
+        streams[edge.commands.hub.name] = edge.commands.hub
     return list(streams.values())
+
+
+def list_shared_streams(edge: EdgeOptions) -> list[StreamDeclaration]:
+    """Return those of the hub's streams that are the same for every site."""
+    others = list_hub_streams(edge, "b")
+    return [each for each in list_hub_streams(edge, "a") if each in others]
+
+
+def list_merged_streams(edge: EdgeOptions) -> list[StreamDeclaration]:
+    """Return the streams that the copies go into, without their sources."""
+    return list({each.merged.name: each.merged for each in edge.streams if each.merged is not None}.values())
+
+
+def list_copy_prefixes(edge: EdgeOptions, merged: str) -> tuple[str, ...]:
+    """Return what precedes the site's name in the names of the copies that go into the stream `merged`."""
+    return tuple(_format_copy_name(each, "") for each in edge.streams if each.merged and each.merged.name == merged)
 
 
 def build_site_template(edge: EdgeOptions, site: str) -> JsonObject:
@@ -111,12 +159,9 @@ def format_template_file(template: JsonObject) -> str:
     return f"# The hub replaces this file. Put the site's own settings into site.conf.\nfleet: {text}\n"
 
 
-def _set_field(declaration: StreamDeclaration, name: str, value: object) -> StreamDeclaration:
-    others = (each for each in declaration.fields if each.name != name)
-    return replace(declaration, fields=(*others, DeclaredField(name, json.dumps(value).encode(), declaration.origin)))
-
-
 def _fill_in(declaration: StreamDeclaration, site: str) -> StreamDeclaration:
-    placeholder, name = SITE_PLACEHOLDER.encode(), site.encode()
-    fields = tuple(replace(each, json=each.json.replace(placeholder, name)) for each in declaration.fields)
+    """A site's domain is its name."""
+    fields = declaration.fields
+    for placeholder in (SITE_PLACEHOLDER, DOMAIN_PLACEHOLDER):
+        fields = tuple(replace(each, json=each.json.replace(placeholder.encode(), site.encode())) for each in fields)
     return replace(declaration, name=declaration.name.replace(SITE_PLACEHOLDER, site), fields=fields)

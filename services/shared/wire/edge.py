@@ -62,3 +62,13 @@ def format_hub_reply_prefix(site: str) -> str:
 def format_mirror_consumer(site: str, place: int = 1) -> str:
     """Return the name of one of the consumers that the site may have on a stream that it mirrors."""
     return f"EDGE_{site}" if place == 1 else f"EDGE{place}_{site}"
+
+
+def format_command_consumer(site: str) -> str:
+    """Return the name of the hub's consumer in which the site's commands wait."""
+    return f"SITE_{site}"
+
+
+def format_command_delivery(site: str) -> str:
+    """Return the deliver subject of that consumer."""
+    return f"{format_downward_prefix(site)}.commands"

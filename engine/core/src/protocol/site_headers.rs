@@ -3,6 +3,7 @@
 //! Names are compared without regard to case, and [malformed lines](super::strict_headers) are removed too.
 
 use crate::protocol::header_fields;
+use crate::protocol::publisher_header::is_stamp;
 use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 use crate::protocol::trace_headers::{is_empty_block, with_trace_disabled, TraceHeaders};
 
@@ -23,6 +24,9 @@ const REMOVED: [&[u8]; 7] = [
 ];
 /// Exceptions that give no rights. They end cycles of sources, and mark the stale answer to a direct get.
 const KEPT: [&[u8]; 2] = [b"Natsfleet-Source-Hops", b"Natsfleet-Stale"];
+/// Starts the line that has the site's own stamp, which the hub cannot verify.
+const CLAIM: &[u8] = b"Natsfleet-Site-Claim: ";
+const CLAIM_BYTES_MAX: usize = 1024;
 const STREAM_SOURCE: &[u8] = b"Nats-Stream-Source";
 const ROLLUP: &[u8] = b"Nats-Rollup";
 const STALLED: &[u8] = b"Nats-Consumer-Stalled";
@@ -31,7 +35,10 @@ const TRACE_PARENT: &[u8] = b"traceparent";
 /// Returns the block with which a site's message is published. It is empty if no header remains, and has at most
 /// `bytes_max` bytes if `block` has. `is_stream_output` says that the message may come from one of the site's streams.
 pub(crate) fn sanitize(block: &[u8], is_stream_output: bool, bytes_max: usize) -> Vec<u8> {
-    let kept = retain(block, |name, value| is_allowed(name, value, is_stream_output));
+    let mut kept = retain(block, |name, value| is_allowed(name, value, is_stream_output));
+    if kept.len() < block.len() {
+        kept = with_claim(&kept, block).filter(|claimed| claimed.len() <= bytes_max).unwrap_or(kept);
+    }
     if is_stream_output || TraceHeaders::scan(&kept).is_none() {
         return kept;
     }
@@ -44,6 +51,16 @@ pub(crate) fn sanitize(block: &[u8], is_stream_output: bool, bytes_max: usize) -
 /// Returns the subjects in a sanitized block to which sources and client libraries send a flow control response.
 pub(crate) fn stalled_subjects(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     header_fields(block).filter(|(name, _)| name.eq_ignore_ascii_case(STALLED)).map(|(_, value)| value)
+}
+
+/// Returns the sanitized block with the stamp of the `original` as a claim, if that has one in the form of a stamp.
+fn with_claim(kept: &[u8], original: &[u8]) -> Option<Vec<u8>> {
+    let (_, stamp) = header_fields(original).find(|(name, _)| is_stamp(name))?;
+    if !stamp.starts_with(b"account=") || stamp.len() > CLAIM_BYTES_MAX || !stamp.iter().all(u8::is_ascii_graphic) {
+        return None;
+    }
+    let lines = kept.strip_suffix(LINE_END).unwrap_or(b"NATS/1.0\r\n");
+    Some([lines, CLAIM, stamp, LINE_END, LINE_END].concat())
 }
 
 fn is_allowed(name: &[u8], value: &[u8], is_stream_output: bool) -> bool {
@@ -84,6 +101,14 @@ mod tests {
         let block = b"NATS/1.0\r\ntraceparent: 00-a-b-01\r\nA: b\r\n\r\n";
         assert_eq!(sanitize(block, false, block.len()), b"NATS/1.0\r\nA: b\r\n\r\n");
         assert!(TraceHeaders::scan(&sanitize(block, false, 1000)).is_some_and(|found| found.disabled));
+    }
+
+    #[test]
+    fn stamp_becomes_a_claim_that_the_site_cannot_add_to() {
+        let block = b"NATS/1.0\r\nNatsfleet-Site-Claim: x\r\nNatsfleet-Publisher: account=A&user=u\r\n\r\n";
+        assert_eq!(sanitize(block, true, 1000), b"NATS/1.0\r\nNatsfleet-Site-Claim: account=A&user=u\r\n\r\n");
+        assert_eq!(sanitize(block, true, 20), b"");
+        assert_eq!(sanitize(b"NATS/1.0\r\nNatsfleet-Publisher: account=A b\r\n\r\n", true, 1000), b"");
     }
 
     proptest! {

@@ -62,6 +62,7 @@ class Letter(Struct, frozen=True, kw_only=True):
     consumer: str
     reason: str
     has_content: bool
+    hops: int
     headers: list[Header]
     renamed: list[Header]
 
@@ -89,6 +90,7 @@ def parse_letter(message: StoredMessage) -> Letter | None:
         consumer=own["Consumer"],
         reason=own["Reason"],
         has_content="Content" not in own,
+        hops=parse_int64(own.get("Hops", "")) or 1,
         headers=[header for header in headers if not header.name.startswith((_PREFIX, _RENAMED_PREFIX, "Nats-"))],
         renamed=list(renamed.values()),
     )

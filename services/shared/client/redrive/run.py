@@ -8,6 +8,7 @@ from typing import NamedTuple
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream
 from services.shared.client.redrive.letters import Letter, Selection, StoredMessage, get_message, parse_letter
+from services.shared.client.redrive.relay import Relay
 from services.shared.client.redrive.sender import RejectedError, Sender
 from services.shared.net.jetstream import StreamInfo
 from services.shared.wire.plurals import counted
@@ -71,6 +72,8 @@ class Redrive:
             self._report(f"{verb} {letter}")
             if not dry_run and not keep:
                 await self._delete(letter.message.seq)
+            if isinstance(publish, Relay) and not dry_run:
+                await publish.finish()
             if len(result.sent) == self._selection.limit:
                 break
         self._report(f"{verb} {counted(len(result.sent), 'message')}")

@@ -12,6 +12,7 @@ from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, retry
 from services.shared.client.redrive.letters import Header, Letter, get_message
+from services.shared.client.redrive.relay import HOPS_MAX, Relay
 from services.shared.net.jetstream import ConsumerInfo, StreamInfo
 from services.shared.subjects.tokens import matches
 from services.shared.subjects.transform import find_reference
@@ -81,9 +82,10 @@ class Sender:
         self._source = source
         self._to_subject = to_subject
         self._origins: dict[str, StreamInfo | None] = {}
+        self._own_info: StreamInfo | None = None
         self._unreadable: set[str] = set()
 
-    async def prepare(self, letter: Letter) -> Publish | None:
+    async def prepare(self, letter: Letter) -> Publish | Relay | None:
         """Build the message, or return None if an interrupted run has stored it.
 
         Raise RejectedError unless the origin would keep it, for the consumer that failed and without replacing a value.
@@ -91,6 +93,9 @@ class Sender:
         if not letter.has_content:
             raise RejectedError("its content was removed before it was stored")
         message, origin = letter.message, await self._origin(letter.origin)
+        if await self._needs_relay(letter, origin):
+            await self._check_consumers(letter, origin, message.subject)
+            return Relay(self._api, letter, source=self._source)
         subject, stored_subject = self._choose_subject(letter, origin), self._to_subject or message.subject
         is_known = self._to_subject is None or not origin.config.get("subject_transform")
         await self._check_consumers(letter, origin, stored_subject if is_known else None)
@@ -120,6 +125,22 @@ class Sender:
                 )
         raise RejectedError(f"it exceeds the size limit of {bytes_max} bytes")
 
+    async def _needs_relay(self, letter: Letter, origin: StreamInfo) -> bool:
+        """Return whether the origin has sourced the message. A relay makes no check for a newer value of a key."""
+        config, subject = origin.config, letter.message.subject
+        has_keys = origin.name.startswith(_BUCKET_PREFIXES) or config["max_msgs_per_subject"] == 1
+        if self._to_subject is not None or not config.get("sources") or has_keys or _listens(origin, subject):
+            return False
+        if self._own_info is None:
+            self._own_info = await self._api.stream(self._source)
+        if _listens(self._own_info, subject):
+            return False  # A client may have published it, with the headers of a letter.
+        if self._own_info.config["retention"] == "workqueue":
+            raise RejectedError(f"{origin.name} has sourced it, and {self._source} is a work queue; see --to-subject")
+        if letter.hops > HOPS_MAX:
+            raise RejectedError("it has failed too often to become a dead letter again; see --to-subject")
+        return True
+
     async def _origin(self, name: str) -> StreamInfo:
         if name not in self._origins and name and is_valid_name(name):
             self._origins[name] = await self._api.find_stream(name)
@@ -140,7 +161,7 @@ class Sender:
             )
             problem = f"no subject is known that the transform of {origin.name} turns into {wanted!r}"
         for subject in candidates:
-            if any(matches(pattern, subject) for pattern in origin.config.get("subjects") or ()):
+            if _listens(origin, subject):
                 return subject
         raise RejectedError(f"{problem}; see --to-subject")
 
@@ -157,8 +178,10 @@ class Sender:
             if not _is_certain_to_receive(consumer, subject):
                 raise RejectedError(f"the filter of {letter.consumer} no longer matches it; see --to-subject")
 
-    async def send(self, publish: Publish) -> None:
+    async def send(self, publish: Publish | Relay) -> None:
         """Return once the origin has stored the message. Raise RejectedError, or CommandError if it does not respond."""
+        if isinstance(publish, Relay):
+            return await publish.send()
         seq = await retry(lambda: self._send_once(publish))
         try:
             stored = await get_message(self._api, publish.stream, seq=seq)
@@ -198,6 +221,10 @@ class Sender:
         if ack.stream != publish.stream:
             raise RejectedError(f"it was stored in {ack.stream} instead")
         return ack.seq
+
+
+def _listens(stream: StreamInfo, subject: str) -> bool:
+    return any(matches(pattern, subject) for pattern in stream.config.get("subjects") or ())
 
 
 def _is_certain_to_receive(consumer: ConsumerInfo, subject: str | None) -> bool:

@@ -26,6 +26,8 @@ class StreamDeclaration(Struct, frozen=True, kw_only=True):
     is_bucket: bool
     fields: tuple[DeclaredField, ...]
     origin: str
+    confirmed: tuple[str, ...] = ()
+    """The fields that are applied even if that removes messages."""
 
 
 class SiteGrant(Struct, frozen=True, kw_only=True):
@@ -49,6 +51,16 @@ class SiteStream(Struct, frozen=True):
     """The name of the hub's stream that it mirrors, or empty."""
     unsent: str = "keep"
     """Whether the site's limits `keep` or `drop` the messages that the hub's copy has not stored."""
+    merged: StreamDeclaration | None = None
+    """The hub's stream that sources the copies of all sites."""
+
+
+class SiteCommands(Struct, frozen=True):
+    """The stream of commands at every site and at the hub. Their subjects start with `prefix`."""
+
+    site: StreamDeclaration
+    hub: StreamDeclaration
+    prefix: str
 
 
 class EdgeOptions(Struct, frozen=True, kw_only=True):
@@ -71,12 +83,17 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     """Further `publish`, `subscribe` and `mirror` for the sites of a group, as in `groups { NAME { ... } }`."""
     sites: Annotated[Mapping[str, SiteGrant], Option("sites", "edge.parse_sites")] = {}
     """The same for single sites."""
-    streams: Annotated[tuple[SiteStream, ...], Option("streams", "edge.parse_streams")] = ()
+    streams: Annotated[tuple[SiteStream, ...], Option("streams", "site_streams.parse_streams")] = ()
     """The template: [declarations](docs/reference.md#declared-streams) for every site, without `account`. A `mirror`
     names a stream of the hub."""
-    buckets: Annotated[tuple[SiteStream, ...], Option("buckets", "edge.parse_buckets")] = ()
+    buckets: Annotated[tuple[SiteStream, ...], Option("buckets", "site_streams.parse_buckets")] = ()
     """The same for buckets. The whole template may have `TEMPLATE_BYTES_MAX` as JSON."""
+    objects: Annotated[tuple[SiteStream, ...], Option("objects", "site_streams.parse_objects")] = ()
+    """The same for object stores. Each is a mirror of the hub's store of that name."""
+    commands: Annotated[SiteCommands | None, Option("commands", "site_streams.parse_commands")] = None
+    """One such declaration for the stream of [commands](docs/howto/edge.md#send-commands), which wait for a site that
+    is away. `name` is `COMMANDS` and `prefix` is `commands`, unless it sets them."""
 
     @property
     def template(self) -> tuple[SiteStream, ...]:
-        return self.streams + self.buckets
+        return self.streams + self.buckets + self.objects

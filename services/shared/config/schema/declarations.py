@@ -6,11 +6,13 @@ This only translates a declaration into the JSON of the JetStream API. The JetSt
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from services.shared.config.declared_json import BUCKET_PREFIX, DURATION_FIELDS
+from services.shared.config.declared_json import BUCKET_PREFIX, DOMAIN_PLACEHOLDER, DURATION_FIELDS
 from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
 from services.shared.config.schema.jetstream import parse_size
+from services.shared.config.schema.placeholders import check_placeholders
 from services.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
 from services.shared.config.syntax.values import Date
 from services.shared.config.units import DurationError, parse_duration_ns
@@ -39,7 +41,7 @@ def _declarations(entry: Entry, *, are_buckets: bool) -> tuple[StreamDeclaration
     declarations = list[StreamDeclaration]()
     for each in list_declared(entry):
         with entry.context.diagnostics.collecting():
-            declarations.append(parse_declaration(each, is_bucket=are_buckets))
+            declarations.append(parse_declaration(each, is_bucket=are_buckets, placeholders=[DOMAIN_PLACEHOLDER]))
     return tuple(declarations)
 
 
@@ -49,29 +51,57 @@ def list_declared(entry: Entry) -> list[Entry]:
     return [Entry(key, each, entry.context) for key, each in entries if not each.referenced and each.data is not False]
 
 
-def parse_declaration(entry: Entry, *, is_bucket: bool) -> StreamDeclaration:
-    """Convert one declaration, whose name is the key of the entry."""
+def parse_declaration(entry: Entry, *, is_bucket: bool, placeholders: Sequence[str]) -> StreamDeclaration:
+    """Convert one declaration, whose name is the key of the entry. Its fields may have the `placeholders`."""
     expect_map(entry.value, f"Expected the declaration of {quote(entry.key)} to be a map")
     entries = _list_entries(entry)
     name = string(entries.pop("name")) if "name" in entries else entry.key
     account = string(entries.pop("account")) if "account" in entries else ""
+    confirm = entries.pop("confirm", None)
+    check_placeholders(entry, name, known=[each for each in placeholders if each != DOMAIN_PLACEHOLDER])
     if is_bucket and not _BUCKET_NAME.fullmatch(name):
         raise entry.error(f"a bucket's name may have only letters, digits, - and _, got {quote(name)}")
-    fields = dict[str, DeclaredField]()
-    for key, each in entries.items():
-        with entry.context.diagnostics.collecting():
-            field = _BUCKET_ALIASES.get(key, key) if is_bucket else key
-            if field in fields:
-                raise each.error(f"{key} sets {field}, which is already set at {fields[field].origin}")
-            value = _bucket_value(each, field=field, bucket=name) if is_bucket else _to_json(each)
-            fields[field] = DeclaredField(name=field, json=encode_json(value), origin=str(each.value.at))
+    fields = _parse_fields(entries, bucket=name if is_bucket else "", placeholders=placeholders)
+    confirmed = dict[str, DeclaredField]()
+    if confirm is not None and confirm.value.data is not False:
+        expect_map(confirm.value, "Expected confirm to be a map that repeats fields with their values, or false")
+        confirmed = _parse_fields(_list_entries(confirm), bucket=name if is_bucket else "", placeholders=placeholders)
+        _check_confirmed(confirm, confirmed, fields)
     return StreamDeclaration(
         account=account,
         name=BUCKET_PREFIX + name if is_bucket else name,
         is_bucket=is_bucket,
         fields=tuple(fields.values()),
         origin=str(entry.value.at),
+        confirmed=tuple(sorted(confirmed)),
     )
+
+
+def _parse_fields(
+    entries: Mapping[str, Entry], *, bucket: str, placeholders: Sequence[str]
+) -> dict[str, DeclaredField]:
+    """`bucket` is the name of the bucket, or empty for a stream."""
+    fields = dict[str, DeclaredField]()
+    for key, each in entries.items():
+        with each.context.diagnostics.collecting():
+            field = _BUCKET_ALIASES.get(key, key) if bucket else key
+            if field in fields:
+                raise each.error(f"{key} sets {field}, which is already set at {fields[field].origin}")
+            value = _bucket_value(each, field=field, bucket=bucket) if bucket else _to_json(each)
+            check_placeholders(each, value, field=field, known=placeholders)
+            fields[field] = DeclaredField(name=field, json=encode_json(value), origin=str(each.value.at))
+    return fields
+
+
+def _check_confirmed(
+    confirm: Entry, confirmed: Mapping[str, DeclaredField], fields: Mapping[str, DeclaredField]
+) -> None:
+    """A confirmation repeats the value, so that one which stays in the file does not stand for a later change."""
+    for name, each in confirmed.items():
+        if name not in fields or fields[name].json != each.json:
+            raise confirm.error(
+                f"confirm has a {name} that the declaration does not have; repeat its value, or remove it"
+            )
 
 
 def _list_entries(block: Entry) -> dict[str, Entry]:

@@ -22,7 +22,7 @@ CUMULATIVE_BLOCKS: Final = (
     ("websocket", "ws"),
     ("mqtt",),
 )
-_MAPS_OF_NAMES: Final = ("streams", "buckets", "metadata", "groups", "sites")
+_MAPS_OF_NAMES: Final = ("streams", "buckets", "objects", "metadata", "groups", "sites")
 """The blocks in `fleet` whose keys are no options, so that their letter case matters."""
 
 

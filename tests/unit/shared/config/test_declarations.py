@@ -27,7 +27,7 @@ VALUES = {
     *("ExternalAuthorization", "InactiveImport", "JetStreamTier", "LinkAddress", "MappingDestination"),
     *("ResolverDirectory", "ServiceExport", "ServiceImport", "ServiceLatency", "SigningKey", "SiteStream"),
     *("StreamDeclaration", "StreamExport", "StreamImport", "SubjectMapping", "TlsCertificate", "TlsFile"),
-    "ValidityPeriod",
+    *("SiteCommands", "ValidityPeriod"),
 }
 """The records that one parser builds as a whole, because their fields do not correspond to keys."""
 SECRET = "hush"
