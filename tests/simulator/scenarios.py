@@ -109,6 +109,10 @@ class SimulatedCluster(JetStreamCluster):
         """Hold all bytes between a node and the other nodes. Its clients still reach it."""
         return self._network.cut(*self._network.list_directions(self.fleet[name].interface))
 
+    def cut(self, source: str, target: str) -> AbstractContextManager[None]:
+        """Hold the bytes that one node sends to another."""
+        return self._network.cut((self.fleet[source].interface, self.fleet[target].interface))
+
     def pause(self, *names: str) -> None:
         for name in names:
             for role in self.fleet[name].roles.values():

@@ -369,12 +369,12 @@ impl ToPy for queries::ApiError {
 }
 impl ToPy for queries::BlockingKey {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { key, stream_seq, deliveries, waiting } => instance!(py, queries.BlockingKey(key, stream_seq, deliveries, waiting)),
+        Self { stream_seq, deliveries, waiting } => instance!(py, queries.BlockingKey(stream_seq, deliveries, waiting)),
     } }
 }
 impl ToPy for queries::CapturedStream {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { config, view, source_seqs, dead_letters, history } => instance!(py, queries.CapturedStream(config, view, source_seqs, dead_letters, history)),
+        Self { config, view, source_seqs, dead_letters, history, supplements } => instance!(py, queries.CapturedStream(config, view, source_seqs, dead_letters, history, supplements)),
     } }
 }
 impl ToPy for queries::Concern {
@@ -535,7 +535,7 @@ impl FromPy for commands::Command {
         "Pause" => fields!(value, Self::Pause { name, pause_until }),
         "Reset" => fields!(value, Self::Reset { name, seq }),
         "SetState" => fields!(value, Self::SetState { name, state }),
-        "EndBatch" => fields!(value, Self::EndBatch { remove, sources, dead_letters, history }),
+        "EndBatch" => fields!(value, Self::EndBatch { remove, sources, dead_letters, history, supplements }),
         "Unpin" => fields!(value, Self::Unpin { name, group }),
         "EndPulls" => fields!(value, Self::EndPulls {  }),
         "EndInheritedPulls" => fields!(value, Self::EndInheritedPulls {  }),

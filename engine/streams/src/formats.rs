@@ -125,6 +125,11 @@ impl Rule {
     pub const CORRECTED_AGES: Self = Self { since: 13 };
     /// A restore adds a backup's waiting dead letters to the outbox, and their messages are not delivered again.
     pub const RESTORED_DEAD_LETTERS: Self = Self { since: 13 };
+    /// A restore adds the IDs of removed messages and the due times of schedules. An ID then counts only within the
+    /// duplicate window, even if a later one precedes it.
+    pub const RESTORED_SUPPLEMENTS: Self = Self { since: 13 };
+    /// A checkpoint has the overwritten messages that watchers have yet to list.
+    pub const SAVED_LISTINGS: Self = Self { since: 13 };
 
     /// Each message has a later timestamp than the one before it, unless the clock was set back.
     pub const DISTINCT_TIMESTAMPS: Self = Self { since: 12 };

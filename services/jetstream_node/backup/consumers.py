@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeAlias
 
 import msgspec
@@ -23,7 +23,7 @@ from services.shared.backup.consumers import (
 from services.shared.backup.reader import ENTRY_BYTES_MAX
 from services.shared.engine import commands
 from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson
-from services.shared.engine.queries import ConsumerBackup, LetterBackup, StreamState
+from services.shared.engine.queries import CapturedStream, ConsumerBackup, LetterBackup, StreamState
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.go_json.fields import JsonObject
@@ -71,7 +71,17 @@ class HistoryStep(msgspec.Struct, frozen=True, tag="continue_history"):
         return commands.EndBatch(history=bytes.fromhex(self.history_hex))
 
 
-RestoreStep: TypeAlias = CreateStep | PositionStep | LettersStep | HistoryStep
+class SupplementsStep(msgspec.Struct, frozen=True, tag="add_supplements"):
+    """Adds the IDs of removed messages and the due times of schedules. It also needs stored format 13."""
+
+    supplements: list[str]
+    """Each is in base64."""
+
+    def to_command(self) -> commands.Command[object]:
+        return commands.EndBatch(supplements=msgspec.convert(self.supplements, list[bytes]))
+
+
+RestoreStep: TypeAlias = CreateStep | PositionStep | LettersStep | HistoryStep | SupplementsStep
 RestorePhase: TypeAlias = Iterable[Iterable[RestoreStep]]
 """Series of steps. Each series runs in order, and different ones may run at the same time."""
 
@@ -90,16 +100,16 @@ def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, bytes]:
     }
 
 
-def encode_archive_head(
-    state: StreamState, saved: Mapping[str, bytes], letters: Sequence[LetterBackup] = (), history: bytes = b""
-) -> bytes:
-    """Encode the entries that precede the messages. The last two join the state, where other servers ignore them."""
+def encode_archive_head(state: StreamState, saved: Mapping[str, bytes], captured: CapturedStream) -> bytes:
+    """Encode the entries before the messages. What only natsfleet restores joins the state, where others ignore it."""
     heads = [encode_entry(CONSUMERS + name, consumer) for name, consumer in saved.items()]
     encoded = encode_json(replace(state, consumer_count=len(heads)))
-    if letters:
-        encoded = merge_objects(encoded, msgspec.json.encode({"dead_letters": letters}))
-    if history:
-        encoded = merge_objects(encoded, msgspec.json.encode({"history": history}))
+    if captured.dead_letters:
+        encoded = merge_objects(encoded, msgspec.json.encode({"dead_letters": captured.dead_letters}))
+    if captured.supplements:
+        encoded = merge_objects(encoded, msgspec.json.encode({"supplements": captured.supplements}))
+    if captured.history:
+        encoded = merge_objects(encoded, msgspec.json.encode({"history": captured.history}))
     entry = encode_entry(STATE, encoded)
     if len(entry) > ENTRY_BYTES_MAX:
         cause = "the waiting dead letters are too large for an archive; use `natsfleet backup`"

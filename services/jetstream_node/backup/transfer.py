@@ -57,9 +57,7 @@ async def _generate_archive(capture: Capture) -> AsyncIterator[bytes]:
     """Yield the compressed archive incrementally."""
     compressor, state = S2Session("s2_fast"), describe_state(capture)
     saved = await capture.take_consumers()
-    head = await trio.to_thread.run_sync(
-        encode_archive_head, state, saved, capture.stream.dead_letters, capture.stream.history
-    )
+    head = await trio.to_thread.run_sync(encode_archive_head, state, saved, capture.stream)
     for start in range(0, len(head), CHUNK_BYTES):
         yield compressor.compress(head[start : start + CHUNK_BYTES])
         await trio.lowlevel.checkpoint()
@@ -278,6 +276,7 @@ class BackupTransfers:
             await for_each_batch(list(backup.consumers.values()), self._check_sizes)
             for letter in backup.dead_letters:
                 check_batch_size(estimate_size(letter), max_payload=self._max_payload())
+            check_batch_size(max(map(len, backup.supplements), default=0), max_payload=self._max_payload())
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload())

@@ -87,6 +87,10 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     deleted_consumers: OmitDefault[ConsumerRecord] = {}
     """The consumers that were deleted meanwhile. Each stays here until a leader reports that it is gone."""
 
+    def list_consumers(self) -> ConsumerRecord:
+        """Return the recorded consumers that have not been deleted since."""
+        return {name: created for name, created in self.consumers.items() if not self.has_deleted(name, created)}
+
     def has_deleted(self, consumer: str, created: str) -> bool:
         """Return whether the leader must delete this consumer."""
         return self.deleted_consumers.get(consumer) == created

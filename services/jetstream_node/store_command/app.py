@@ -165,7 +165,7 @@ def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
     directory = target / _file_name(owner) / _file_name(info.config.name)
     directory.mkdir(parents=True, mode=0o700)
     with (directory / "stream.tar.s2").open("wb") as archive:
-        head = encode_archive_head(info.state, encode_saved_consumers(store.consumers()), store.dead_letters())
+        head = encode_archive_head(info.state, encode_saved_consumers(store.consumers()), store.capture())
         archive.write(compressor.compress(head))
         archive.writelines(map(compressor.compress, _read(store)))
         archive.write(compressor.compress(END))

@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Final, TypeVar, cast
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
@@ -123,9 +124,9 @@ class StoreReader:
         """Return the consumers of the open replica."""
         return self._query(queries.ConsumerStates())
 
-    def dead_letters(self) -> list[queries.LetterBackup]:
-        """Return the waiting dead letters of the open replica."""
-        return self._query(queries.Capture(id=1, with_consumers=True)).dead_letters
+    def capture(self) -> queries.CapturedStream:
+        """Return the open replica without its messages and consumers, and without its history, as it may have diverged."""
+        return replace(self._query(queries.Capture(id=1, with_consumers=True)), history=b"")
 
     def _query(self, query: queries.Query[T]) -> T:
         return cast("T", self._store.query(query))

@@ -1,19 +1,23 @@
-"""The waiting dead letters in a backup."""
+"""The waiting dead letters and the supplements of a backup, which a restore adds after the messages."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, TypeVar
 
 from services.shared.engine.queries import LetterBackup
 
 LETTERS_FORMAT_MIN: Final = 13
 """In earlier stored formats, a restore cannot add letters. Their consumers then get the messages again."""
+SUPPLEMENTS_FORMAT_MIN: Final = 13
+"""In earlier stored formats, a restore leaves out the IDs of removed messages and the due times of schedules."""
 WITHOUT_LETTERS: Final = (
     "without its waiting dead letters, because the upgrade is not finalized; their consumers get the messages again"
 )
 _BATCH_BYTES: Final = 512 << 10
 _OVERHEAD_BYTES: Final = 512
+
+T = TypeVar("T")
 
 
 def estimate_size(letter: LetterBackup) -> int:
@@ -22,13 +26,22 @@ def estimate_size(letter: LetterBackup) -> int:
 
 
 def split_letters(letters: Iterable[LetterBackup]) -> Iterator[list[LetterBackup]]:
-    """Yield batches that each fit into one log entry. A large letter is a batch by itself."""
-    batch, size = list[LetterBackup](), 0
-    for letter in letters:
-        if batch and size + estimate_size(letter) > _BATCH_BYTES:
+    return _split(letters, estimate_size)
+
+
+def split_supplements(supplements: Iterable[bytes]) -> Iterator[list[bytes]]:
+    return _split(supplements, lambda supplement: _OVERHEAD_BYTES + len(supplement))
+
+
+def _split(items: Iterable[T], measure: Callable[[T], int]) -> Iterator[list[T]]:
+    """Yield batches that each fit into one log entry. A large item is a batch by itself."""
+    batch: list[T] = []
+    size = 0
+    for item in items:
+        if batch and size + measure(item) > _BATCH_BYTES:
             yield batch
             batch, size = [], 0
-        batch.append(letter)
-        size += estimate_size(letter)
+        batch.append(item)
+        size += measure(item)
     if batch:
         yield batch

@@ -41,6 +41,7 @@ class StreamBounds(msgspec.Struct, frozen=True):
 class _SavedState(StreamBounds, frozen=True):
     dead_letters: list[LetterBackup] = []
     history: bytes = b""
+    supplements: list[bytes] = []
 
 
 class Batch(NamedTuple):
@@ -57,6 +58,7 @@ class Backup(NamedTuple):
     consumers: dict[str, SavedConsumer]
     data: Iterator[bytes]
     dead_letters: list[LetterBackup]
+    supplements: list[bytes]
     history: bytes = b""
 
 
@@ -96,18 +98,18 @@ def open_backup(file: IO[bytes], bounds: StreamBounds, *, may_split: bool = Fals
     if plain.read(len(MAGIC)) != MAGIC:
         return _open_tar(file, bounds, may_split=may_split)
     chunks, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
-    letters, history = list[LetterBackup](), b""
+    state = _SavedState()
     for chunk in chunks:
         buffer += chunk
         while (entry := read_entry(buffer, allows_partial=True)) is not None:
             if entry.seq or not entry.name:
-                return Backup(bounds, consumers, chain([bytes(buffer)], chunks), letters, history)
+                data = chain([bytes(buffer)], chunks)
+                return Backup(bounds, consumers, data, state.dead_letters, state.supplements, state.history)
             _check_entry_size(entry.size)
             payload = _complete_payload(entry.payload, plain, missing_bytes=entry.size - len(buffer))
             if entry.name == STATE:
                 state = decode_json(payload, _SavedState, bytes_max=ENTRY_BYTES_MAX)
-                bounds, letters = StreamBounds(state.first_seq, state.last_seq), state.dead_letters
-                history = state.history
+                bounds = StreamBounds(state.first_seq, state.last_seq)
             elif entry.name.startswith(CONSUMERS):
                 consumers[entry.name.removeprefix(CONSUMERS)] = decode_saved_consumer(payload, may_split=may_split)
             else:
@@ -191,7 +193,7 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds, *, may_split: bool) -> Back
             name: decode_saved_consumer(msgspec.json.encode(saved), may_split=True) for name, saved in consumers.items()
         }
     bounds = StreamBounds(bounds.first_seq, max(bounds.last_seq, store.last_seq()))
-    return Backup(bounds, consumers, chain(blocks, [END]), dead_letters=[])
+    return Backup(bounds, consumers, chain(blocks, [END]), dead_letters=[], supplements=[])
 
 
 def _tar_members(file: IO[bytes]) -> Iterator[_TarMember]:

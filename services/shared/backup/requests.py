@@ -98,7 +98,8 @@ class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """Applied in the order of its fields. `entries` are messages in archive encoding. They are refused unless the
     stream has reached `after_seq`, so a batch can be sent before the previous one is confirmed.
 
-    `dead_letters` need stored format 13, and must come before the positions of their consumers.
+    `supplements` and `dead_letters` need stored format 13. The former must come after all messages, and the latter before
+    the positions of their consumers.
     `definitions` has the JSON configurations of consumers, which replace those of the same names. With a `part`, each
     position in `consumers` is that part of a large one. `sources` has origin sequences by a source's index. They advance
     the positions that the messages have set. If a stream that never had a message `was_purged`, it reports sequence 1 as
@@ -107,6 +108,7 @@ class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
 
     entries: bytes = b""
     remove: list[RemovedRange] = []
+    supplements: list[bytes] = []
     dead_letters: list[LetterBackup] = []
     definitions: dict[str, bytes] = {}
     consumers: dict[str, ConsumerState] = {}

@@ -110,7 +110,7 @@ class SourcePosition(Struct, frozen=True):
 
 
 class EndBatch(Command[LoadResult], frozen=True):
-    """Finishes a restored or imported batch: removes sequences, advances sources and adds dead letters."""
+    """Finishes a restored or imported batch: removes sequences, advances sources, and adds dead letters and supplements."""
 
     remove: Sequence[SequenceRange] = ()
     sources: Sequence[SourcePosition] = ()
@@ -118,6 +118,8 @@ class EndBatch(Command[LoadResult], frozen=True):
     """They join the waiting dead letters, and must precede the positions of their consumers. Needs format 13."""
     history: bytes = b""
     """The `history` of the backup's capture, which must follow its last message. It is ignored before format 13."""
+    supplements: Sequence[bytes] = ()
+    """They are from a `CapturedStream`, and must follow its messages. Needs format 13."""
 
 
 class Unpin(Command[None], frozen=True):

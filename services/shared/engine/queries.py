@@ -24,9 +24,10 @@ class ApiError(Struct, frozen=True):
 
 
 class BlockingKey(Struct, frozen=True):
-    """A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others."""
+    """A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others.
+    The key itself is content of that message, which monitoring must not show.
+    """
 
-    key: str
     stream_seq: int
     deliveries: int
     waiting: int
@@ -116,6 +117,8 @@ class CapturedStream(Struct, frozen=True):
     dead_letters: list[LetterBackup]
     history: bytes
     """The encoded identity of its history, which is empty before format 13."""
+    supplements: list[bytes]
+    """The IDs of removed messages and the due times of schedules (`docs/formats.md#backups`)."""
 
 
 Concern: TypeAlias = Literal["stalled", "near_retention", "behind", "redelivering"]

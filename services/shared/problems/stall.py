@@ -25,7 +25,7 @@ def _describe_key(key: BlockingKey) -> str:
         f"at least {counted(key.waiting, 'message waits', 'messages wait')}" if key.waiting else "the consumer waits"
     )
     times = counted(key.deliveries, "time")
-    return f"{quote(key.key)}, where {waiting} for the ack of sequence {key.stream_seq} (delivered {times})"
+    return f"that of sequence {key.stream_seq} (delivered {times}), for whose ack {waiting}"
 
 
 def _format_rate(per_s: float) -> str:

@@ -358,12 +358,16 @@ class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class BlockingKey(msgspec.Struct, frozen=True):
-    """A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others."""
+    """A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others.
 
-    key: str
+    The key itself is content of that message, which the monitoring port must not show.
+    """
+
     stream_seq: int
     deliveries: int
     waiting: int
+    key: str = ""
+    """Only release 1.2.0 fills it in, and cannot decode a report without it."""
 
 
 class Trend(msgspec.Struct, frozen=True):

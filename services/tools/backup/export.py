@@ -35,6 +35,7 @@ class Head(msgspec.Struct, frozen=True):
     sources: dict[int, int] = {}
     dead_letters: list[LetterBackup] = []
     history: bytes = b""
+    supplements: list[bytes] = []
     capture: int = 0
 
 

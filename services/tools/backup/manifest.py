@@ -68,6 +68,8 @@ class StreamBackup(msgspec.Struct, frozen=True, kw_only=True):
     dead_letters: list[LetterBackup] = []
     history: bytes = b""
     """Tells the stream's mirrors and sources how much of what they have copied a restored stream has."""
+    supplements: list[bytes] = []
+    """The IDs of removed messages and the due times of schedules, as the server has encoded them."""
     reached_end: bool = True
     """Releases up to 1.2.0 wrote false if publishers were faster than the backup. It may then lack overwritten keys."""
 

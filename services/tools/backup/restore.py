@@ -11,7 +11,6 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypedDict
 
-from services.shared.backup.archive import HISTORY_FORMAT_MIN
 from services.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS
 from services.shared.backup.plans import Activation
 from services.shared.client.errors import CommandError
@@ -211,17 +210,12 @@ class Restore:
             yield f"{verb} the unfinished copy of {task.key} from an earlier attempt"
         if not task.wanted.saved.reached_end:
             yield f"warning: publishers outpaced the backup of {task.key}, so overwritten keys may be missing"
-        if task.wanted.dead_letters and not self._has_letters:
+        if task.wanted.dead_letters and self._deployment.staging_format < LETTERS_FORMAT_MIN:
             yield f"warning: {task.key} is restored {WITHOUT_LETTERS}"
         names = self._planner.stream_names.get(task.key.account, ())
         for target in sorted(list_dead_letter_targets(task.wanted.saved)) if task.wanted.consumers else ():
             if target.stream not in names and (target not in self._tasks or self._tasks[target].failure):
                 yield f"warning: the dead letters of {task.key} will wait until the stream {target} exists"
-
-    @property
-    def _has_letters(self) -> bool:
-        """Whether the server can restore waiting dead letters."""
-        return self._deployment.staging_format >= LETTERS_FORMAT_MIN
 
     # Steps.
 
@@ -272,16 +266,8 @@ class Restore:
 
             with bar:
                 js, wanted = self._api(task), task.wanted
-                has_history = self._deployment.staging_format >= HISTORY_FORMAT_MIN
-                await fill(
-                    js,
-                    self._repository,
-                    wanted,
-                    staged,
-                    with_letters=self._has_letters,
-                    with_history=has_history,
-                    on_loaded=on_loaded,
-                )
+                store_format = self._deployment.staging_format
+                await fill(js, self._repository, wanted, staged, store_format=store_format, on_loaded=on_loaded)
             self._digests[task.key] = digest.hexdigest() if self._settings.with_digests else ""
             equal = f"{counted(wanted.saved.messages, 'message')} equal"
             progress(f"  [{len(self._digests)}/{len(tasks)}] {task.key}: {equal}")

@@ -103,6 +103,7 @@ class StreamCopy:
             sources=head.sources,
             dead_letters=head.dead_letters,
             history=head.history,
+            supplements=head.supplements,
         )
 
     async def _copy_capture(self, *, is_final: bool) -> None:

@@ -10,8 +10,8 @@ from typing import Final, TypedDict
 
 import trio
 
-from services.shared.backup.archive import END, encode_entry
-from services.shared.backup.letters import split_letters
+from services.shared.backup.archive import END, HISTORY_FORMAT_MIN, encode_entry
+from services.shared.backup.letters import LETTERS_FORMAT_MIN, SUPPLEMENTS_FORMAT_MIN, split_letters, split_supplements
 from services.shared.backup.reader import split_batches
 from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
@@ -96,8 +96,7 @@ async def fill(
     wanted: WantedStream,
     staged: str,
     *,
-    with_letters: bool,
-    with_history: bool = False,
+    store_format: int,
     on_loaded: Callable[[Chunk, bytes], Awaitable[None]],
 ) -> None:
     """Import what the stream `staged` lacks, and compare all of it with the backup. `on_loaded` gets the entries."""
@@ -130,9 +129,11 @@ async def fill(
             f"it has {loaded.messages} messages up to sequence {loaded.last_seq}, "
             f"but the backup has {saved.messages} up to {last_seq}"
         )
-    if saved.history and with_history:
+    if saved.history and store_format >= HISTORY_FORMAT_MIN:
         await load(js, staged, ImportBatch(history=saved.history))
-    for letters in split_letters(wanted.dead_letters if with_letters else ()):
+    for supplements in split_supplements(saved.supplements if store_format >= SUPPLEMENTS_FORMAT_MIN else ()):
+        await load(js, staged, ImportBatch(supplements=supplements))
+    for letters in split_letters(wanted.dead_letters if store_format >= LETTERS_FORMAT_MIN else ()):
         await load(js, staged, ImportBatch(dead_letters=letters))
     await define_consumers(js, staged, {name: each.config for name, each in wanted.consumers.items()})
     states = {name: each.state for name, each in wanted.consumers.items()}

@@ -152,6 +152,37 @@ async def test_snapshot_has_the_schedule_that_fires_meanwhile():
 
 
 @simulated
+async def test_restored_snapshot_knows_the_ids_of_removed_messages_until_their_window_ends():
+    async with one_node() as (_, js, snapshot):
+        await js.create_stream_when_ready("S", duplicate_window=10 * SECOND_NS, placement={"tags": ["n1"]})
+        await js.publish("S.a", b"", "Nats-Msg-Id: removed")
+        await pace(5, why="the IDs differ in age")
+        await js.publish("S.a", b"", "Nats-Msg-Id: kept")
+        await js.api("STREAM.PURGE.S", seq=2)
+        assert await (await snapshot.begin("S")).finish() == "204"
+        await snapshot.restore()
+        assert await js.publish("S.a", b"", "Nats-Msg-Id: removed") == {"stream": "S", "seq": 1, "duplicate": True}
+        await pace(6, why="the window of the older ID ends")
+        assert await js.publish("S.a", b"", "Nats-Msg-Id: removed") == {"stream": "S", "seq": 3}
+        assert (await js.publish("S.a", b"", "Nats-Msg-Id: kept"))["duplicate"]
+
+
+@pytest.mark.parametrize(("pause_s", "firings"), [(0, 0), (25, 1)], ids=["none missed", "two missed"])
+@simulated
+async def test_restored_schedule_without_a_copy_fires_once_if_it_has_missed_occurrences(pause_s, firings):
+    async with one_node() as (_, js, snapshot):
+        await js.create_stream_when_ready("S", allow_msg_schedules=True)
+        await js.publish("S.timer", b"due", "Nats-Schedule: @every 10s", "Nats-Schedule-Target: S.fired")
+        await js.wait_for_messages("S", 2)
+        await js.api("STREAM.PURGE.S", filter="S.fired")
+        assert await (await snapshot.begin("S")).finish() == "204"
+        await pace(pause_s, why="the backup ages")
+        await snapshot.restore()
+        await pace(2, why="an overdue schedule fires")
+        assert (await js.state("S"))["messages"] == 1 + firings
+
+
+@simulated
 async def test_restored_snapshot_sends_its_waiting_dead_letters():
     """The first has outlived its message, and the third its consumer."""
     async with simulated_cluster() as cluster, cluster.client("n1") as js, cluster.client("n2") as reader:

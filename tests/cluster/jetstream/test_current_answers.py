@@ -90,6 +90,7 @@ async def test_listing_waits_for_an_election_and_fails_for_a_stream_without_a_le
         async with cluster.client("n1") as js:
             await js.create_stream_when_ready("WIDE", num_replicas=5)
             await js.create_stream_when_ready("ONE", placement={"tags": ["n3"]})
+            await js.create_consumer("ONE", "C")
         follower = next(name for name in ("n4", "n5") if not cluster.fleet[name].jetstream.leaders.is_leader(0))
         await cluster.transfer_leadership("WIDE", to=follower, via="n1")
         async with cluster.client("n1") as js:
@@ -106,4 +107,5 @@ async def test_listing_waits_for_an_election_and_fails_for_a_stream_without_a_le
             assert (listed["missing"], [info["config"]["name"] for info in listed["streams"]]) == (["ONE"], ["WIDE"])
             assert (await js.api("STREAM.LIST", subject="WIDE.a"))["total"] == 1
             assert (await js.api("STREAM.NAMES"))["streams"] == ["ONE", "WIDE"]
-            assert (await js.api("INFO"))["unreported_streams"] == 1
+            info = await js.api("INFO")
+            assert (info["unreported_streams"], info["consumers"]) == (1, 1)

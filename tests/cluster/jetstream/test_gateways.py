@@ -54,12 +54,14 @@ async def test_stream_access_across_gateway(kind: ServerKind, tmp_path: Path) ->
         remote_client(cluster, kind) as js,
     ):
         assert (await js.create_stream("S", num_replicas=3))["cluster"]["name"] == NEAR
-        await wait_for_stream_interest(js, "S.1")
+        if kind is not ServerKind.NATSFLEET:
+            await wait_for_stream_interest(js, "S.1")
         for number in range(1, 4):
             assert (await js.publish(f"S.{number}", b"%d" % number))["seq"] == number
 
         await js.create_consumer("S", "PULL")
-        await js.wait_for_consumer_interest("S", "PULL")
+        if kind is not ServerKind.NATSFLEET:
+            await js.wait_for_consumer_interest("S", "PULL")
         await js.pull("S", "PULL", {"batch": 3, "expires": 10**10})
         for number in range(1, 4):
             message = await js.next_delivery()

@@ -90,8 +90,8 @@ async def test_dead_letters_free_their_key_in_order(server):
         assert await read_payloads(js, "DEAD") == [b"1", b"2"]
 
 
-async def test_why_stall_quotes_a_blocking_key(server):
-    key = '<b>"\x1b' + "k" * 300
+async def test_why_stall_names_the_message_of_a_blocking_key_and_not_the_key(server):
+    key = "secret"
     async with jetstream_client(server) as js:
         await js.create_stream("S")
         await js.create_consumer("S", "C", metadata={ORDER_KEY: "header:Id"})
@@ -101,11 +101,10 @@ async def test_why_stall_quotes_a_blocking_key(server):
         await js.pull("S", "C", 1)
         await js.api("CONSUMER.INFO.S.C")
         report = (await get(server, "/why/stall?stream=S")).json()
-    assert report["consumers"][0]["blocking_keys"] == [
-        {"key": key[:256], "stream_seq": 1, "deliveries": 1, "waiting": 2}
-    ]
+    assert report["consumers"][0]["blocking_keys"] == [{"key": "", "stream_seq": 1, "deliveries": 1, "waiting": 2}]
     assert "because the key of every waiting message has an unacknowledged one" in report["sentence"]
-    assert 'blocking keys are "<b>\\"\\x1bkkk' in report["sentence"]
+    assert "blocking keys are that of sequence 1 (delivered 1 time), for whose ack at least 2" in report["sentence"]
+    assert key not in str(report)
 
 
 async def pass_over_without_pending(js):

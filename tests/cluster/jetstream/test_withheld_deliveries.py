@@ -71,3 +71,34 @@ async def test_denied_subscriber_causes_no_repeats_for_another():
             await pace(5, why="a returned delivery would be repeated")
             await js.publish("S.open", b"open")
             assert (await js.next_delivery()).payload == b"open"
+
+
+@pytest.mark.parametrize("nodes", [("n2", "n3"), ("n1", "n2")], ids="+".join)
+@simulated
+async def test_delivery_that_several_servers_withhold_waits_for_a_subscriber_that_may_have_it(nodes):
+    async with simulated_cluster(more=USERS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await fill(js)
+        async with raw_client(cluster.servers[nodes[0]]) as one, raw_client(cluster.servers[nodes[1]]) as other:
+            for limited in (one, other):
+                await limited.connect(**LIMITED)
+                await limited.send(b"SUB S.* 1\r\nSUB push 2\r\n")
+            await pace(1, why="the interest reaches all nodes")
+            await js.create_consumer("S", "C", deliver_subject="push", ack_policy="none")
+            await pace(5, why="the consumer delivers")
+        await js.client.send(b"SUB push 99\r\n")
+        assert (await js.next_delivery()).payload == b"secret"
+
+
+@simulated
+async def test_delivery_that_is_withheld_from_a_wide_subscription_goes_to_the_next_pull():
+    async with simulated_cluster(more=USERS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await fill(js)
+        await js.create_consumer("S", "C", ack_policy="none")
+        async with raw_client(cluster.servers["n2"]) as limited:
+            await limited.connect(**LIMITED)
+            await limited.send(b"SUB S.* 1\r\nSUB wide.> 2\r\n")
+            await pace(1, why="the interest reaches the leader")
+            await js.client.send(b"PUB $JS.API.CONSUMER.MSG.NEXT.S.C wide.1 1\r\n1\r\n")
+            await pace(1, why="the consumer delivers")
+            await js.pull("S", "C", "1")
+            assert (await js.next_delivery()).payload == b"secret"

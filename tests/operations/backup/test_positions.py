@@ -76,6 +76,30 @@ async def test_waiting_dead_letters_are_restored_with_their_copies(commands, js)
     assert b"Dead-Letter-Detail: why" in (await read_stream(js, "DEAD"))[0].header
 
 
+async def test_ids_of_removed_messages_and_due_times_are_restored(commands, js):
+    await js.create_stream("S", allow_msg_schedules=True)
+    await js.publish("S.a", b"", "Nats-Msg-Id: removed")
+    await js.api("STREAM.PURGE.S")
+    await js.publish("S.timer", b"", "Nats-Schedule: @every 1s", "Nats-Schedule-Target: S.fired")
+    await commands.run("backup")
+    await commands.run("restore", "--replace")
+    assert await js.publish("S.a", b"", "Nats-Msg-Id: removed") == {"stream": "S", "seq": 1, "duplicate": True}
+    last_seq = (await js.state("S"))["last_seq"]
+
+    async def has_fired():
+        return (await js.state("S"))["last_seq"] > last_seq
+
+    await eventually(has_fired)
+
+
+async def test_import_refuses_invalid_supplements(js):
+    await js.create_stream("S", metadata={"natsfleet.migrating": "test"})
+    for supplement in (b"", b"\x09", b"\x01cut off", b"\x02" + bytes(15), b"\x02" + bytes(1 << 18)):
+        batch = msgspec.msgpack.encode({"supplements": [supplement]})
+        response = await js.request("$JS.API.STREAM.IMPORT.S", msgspec.msgpack.encode(Fragment(0, len(batch), batch)))
+        assert "encoding is invalid" in response.json()["error"]["description"], supplement[:10]
+
+
 async def test_import_refuses_invalid_dead_letters(js):
     await js.create_stream("S", metadata={"natsfleet.migrating": "test"})
     letter = {"id": 1, "target": "D", "seq": 1, "consumer": "C", "deliveries": 1, "reason": "", "detail": ""}

@@ -10,7 +10,7 @@ use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
 use crate::connections::unanswered::Unanswered;
 use crate::connections::violations::Violations;
-use crate::connections::{LinkDelay, SiteInterest};
+use crate::connections::{CheckTimes, LinkDelay, SiteInterest};
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
@@ -128,6 +128,7 @@ pub struct Conn {
     pub(crate) is_paced: bool,
     /// Until this time, a stream that the client has asked to create may not have its interest yet.
     pub(crate) creating_until_ns: u64,
+    pub(crate) check_times: CheckTimes,
     /// Set on a client in lame duck mode.
     pub(crate) unanswered: Option<Box<Unanswered>>,
     /// It has no socket, and its subscriptions stand in for leaders. Each sid starts with the group's key.

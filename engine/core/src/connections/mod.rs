@@ -3,6 +3,7 @@
 mod admission;
 mod anonymous_connect;
 mod blocked;
+mod check_times;
 mod conn;
 mod deferred_interest;
 mod gateway_state;
@@ -37,6 +38,7 @@ pub use admission::{
     Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RemoteServer, RouteAccounts, TimeoutOverrides,
 };
 pub(crate) use blocked::{blocked_bytes, is_blocked, BlockedDelivery, BLOCKED_BYTES};
+pub(crate) use check_times::CheckTimes;
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
 pub(crate) use gateway_state::{GatewayPhase, GatewayState};

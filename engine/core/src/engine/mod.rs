@@ -19,6 +19,7 @@ mod client_input;
 mod connections;
 mod gateways;
 mod holds;
+mod interest_checks;
 mod interest_jobs;
 mod invariants;
 mod jetstream_link;
@@ -83,6 +84,7 @@ pub struct Engine {
     stream_subjects: StreamSubjects,
     evictions: lame_duck::Evictions,
     awaited_streams: new_streams::AwaitedStreams,
+    interest_checks: interest_checks::InterestChecks,
     /// Connections whose paused input may continue.
     resumed: Vec<u64>,
     holds: Holds,
@@ -129,6 +131,7 @@ impl Engine {
             stream_subjects: StreamSubjects::default(),
             evictions: Default::default(),
             awaited_streams: Default::default(),
+            interest_checks: Default::default(),
             resumed: Vec::new(),
             holds: Holds::default(),
             rates: Default::default(),

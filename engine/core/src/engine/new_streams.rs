@@ -1,13 +1,15 @@
 //! Lets a request wait for the stream that its own client is creating.
 //!
-//! A creation syncs files, and across a gateway its response can overtake the new interest. The request would otherwise
-//! get "no responders". It stays in the client's input, so later messages do not overtake it.
+//! A creation syncs files, so a request that the client sends without waiting for the response would otherwise get
+//! "no responders". It stays in the client's input, so later messages do not overtake it.
 
+use crate::connections::CheckTimes;
 use crate::engine::Engine;
 use crate::protocol::client::Publish;
 use crate::subjects::subject::is_valid_literal;
 
 pub(super) const CREATE_PREFIX: &[u8] = b"$JS.API.STREAM.CREATE.";
+const UPDATE_PREFIX: &[u8] = b"$JS.API.STREAM.UPDATE.";
 /// A request without a receiver waits until this long after its client's last creation.
 const WAIT_NS: u64 = 100_000_000;
 const POLL_NS: u64 = 2_000_000;
@@ -31,7 +33,11 @@ impl Engine {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
         if request.subject.starts_with(CREATE_PREFIX) {
             conn.creating_until_ns = now_ns + WAIT_NS;
+            conn.check_times = CheckTimes::after_change(now_ns);
             return false;
+        }
+        if request.subject.starts_with(UPDATE_PREFIX) {
+            conn.check_times = CheckTimes::after_change(now_ns);
         }
         now_ns < conn.creating_until_ns && self.pause_without_receiver(slot, request.subject, now_ns)
     }

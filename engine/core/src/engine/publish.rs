@@ -15,7 +15,7 @@ use crate::protocol::forged_request_info::without_forged_info;
 use crate::protocol::publisher_header::may_have_stamp;
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
-use crate::routing::{Dispatcher, FanOut};
+use crate::routing::{Dispatcher, FanOut, Withheld};
 use crate::subjects::mapping::Mapped;
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
@@ -222,7 +222,7 @@ impl Engine {
         if has_services {
             delivered += self.apply_service_imports(&message, matched);
         }
-        if delivered == 0 {
+        if delivered == 0 && !p.reply.is_empty() && !self.hold_for_interest(slot, p, subject, now_ns) {
             self.send_no_responders(slot, p, subject, now_ns);
         }
         scratch.clear();
@@ -299,8 +299,8 @@ impl Engine {
                 .fan_out(local, message, matched, rng);
         let has_services = !matched.services.is_empty();
         self.count_fan_out(message, &sent);
-        if sent.is_withheld && sent.receivers == 0 {
-            self.return_withheld(local, match_id);
+        if sent.withheld != Withheld::No {
+            self.return_withheld(local, match_id, &sent);
         }
         (sent.receivers, has_services)
     }

@@ -20,6 +20,7 @@ impl Engine {
             self.stream_subjects.withdrawn.next_due_ns(),
             self.evictions.next_due_ns(),
             self.awaited_streams.next_due_ns(),
+            self.interest_checks.next_due_ns(),
             self.holds.next_due_ns(),
             self.rates.table.next_due_ns(),
             self.next_mqtt_due_ns(),
@@ -69,6 +70,7 @@ impl Engine {
         self.stream_subjects.withdrawn.tick(now_ns);
         self.tick_evictions(now_ns);
         self.tick_awaited_streams(now_ns);
+        self.tick_interest_checks(now_ns);
         self.tick_holds(now_ns);
         self.tick_rate_limits(now_ns);
     }

@@ -20,13 +20,15 @@ pub(crate) struct HoldTarget {
     pub subject: Box<[u8]>,
     /// The stream sequence.
     pub seq: u64,
+    pub consumer_seq: u64,
 }
 
 impl HoldTarget {
     pub(crate) fn from_ack_subject(ack: &[u8]) -> Option<Self> {
         let mut tokens = ack.rsplitn(ACK_NUMBERS + 1, |&byte| byte == b'.');
-        let seq = std::str::from_utf8(tokens.nth(3)?).ok()?.parse().ok()?;
-        Some(Self { subject: [tokens.nth(1)?, SUBJECT_SUFFIX].concat().into(), seq })
+        let parse = |token: &[u8]| std::str::from_utf8(token).ok()?.parse().ok();
+        let (consumer_seq, seq) = (parse(tokens.nth(2)?)?, parse(tokens.next()?)?);
+        Some(Self { subject: [tokens.nth(1)?, SUBJECT_SUFFIX].concat().into(), seq, consumer_seq })
     }
 }
 
@@ -71,6 +73,17 @@ pub enum HoldMessage {
         /// The delivery's stream sequence.
         seq: u64,
     },
+    /// One of several servers has withheld the delivery. Once all have, that counts as its `Return`.
+    Withheld {
+        /// The subject under which the delivery reached the router.
+        destination: DestinationHash,
+        /// The delivery's stream sequence.
+        seq: u64,
+        /// Distinguishes the deliveries of one message.
+        consumer_seq: u64,
+        /// The number of servers with a subscriber, including the sender.
+        servers: u64,
+    },
     /// The link is still blocked. A consumer that does not have the hold ignores this.
     Renew {
         /// Identifies the hold.
@@ -92,6 +105,12 @@ impl HoldMessage {
         match verb {
             b"HOLD" => Some(Self::Hold { id: number()?, destination: DestinationHash(number()?), seq: number()? }),
             b"RETURN" => Some(Self::Return { destination: DestinationHash(number()?), seq: number()? }),
+            b"WITHHELD" => Some(Self::Withheld {
+                destination: DestinationHash(number()?),
+                seq: number()?,
+                consumer_seq: number()?,
+                servers: number()?,
+            }),
             b"RENEW" => Some(Self::Renew { id: number()? }),
             b"RELEASE" => Some(Self::Release { id: number()? }),
             _ => None,
@@ -103,6 +122,9 @@ impl HoldMessage {
         match self {
             Self::Hold { id, destination, seq } => format!("HOLD {id:x} {:x} {seq:x}", destination.0),
             Self::Return { destination, seq } => format!("RETURN {:x} {seq:x}", destination.0),
+            Self::Withheld { destination, seq, consumer_seq, servers } => {
+                format!("WITHHELD {:x} {seq:x} {consumer_seq:x} {servers:x}", destination.0)
+            }
             Self::Renew { id } => format!("RENEW {id:x}"),
             Self::Release { id } => format!("RELEASE {id:x}"),
         }
@@ -118,7 +140,9 @@ mod tests {
     fn messages_round_trip() {
         let hold = HoldMessage::Hold { id: u64::MAX, destination: DestinationHash::of(b"inbox"), seq: 26 };
         let returned = HoldMessage::Return { destination: DestinationHash::of(b"inbox"), seq: 26 };
-        for message in [hold, returned, HoldMessage::Renew { id: 0 }, HoldMessage::Release { id: 171 }] {
+        let withheld =
+            HoldMessage::Withheld { destination: DestinationHash::of(b"inbox"), seq: 26, consumer_seq: 3, servers: 2 };
+        for message in [hold, returned, withheld, HoldMessage::Renew { id: 0 }, HoldMessage::Release { id: 171 }] {
             assert_eq!(HoldMessage::parse(&message.encode()), Some(message));
         }
     }

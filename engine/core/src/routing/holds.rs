@@ -107,9 +107,9 @@ impl Holds {
         self.by_key.insert(key, Hold { id, sent_ns: now_ns });
     }
 
-    /// Tells a consumer that a delivery has reached nobody. This needs no state, because the next one is returned too.
-    pub(crate) fn return_delivery(&mut self, to: ConsumerAddress, destination: DestinationHash, seq: u64) {
-        self.notices.push(HoldNotice { to, message: HoldMessage::Return { destination, seq } });
+    /// Tells a consumer that a delivery has reached nobody here. This needs no state, because the next one is returned too.
+    pub(crate) fn notify(&mut self, to: ConsumerAddress, message: HoldMessage) {
+        self.notices.push(HoldNotice { to, message });
     }
 
     /// Ends the holds that a change of a subscription to `filter` may have made needless. If one is still needed, the

@@ -56,7 +56,7 @@ pub enum Command {
         name: String,
         state: Box<ConsumerState>,
     },
-    /// Finishes a restored or imported batch: removes sequences, advances sources and adds dead letters.
+    /// Finishes a restored or imported batch: removes sequences, advances sources, and adds dead letters and supplements.
     EndBatch {
         #[serde(default)]
         remove: Vec<SequenceRange>,
@@ -68,6 +68,9 @@ pub enum Command {
         /// The `history` of the backup's capture, which must follow its last message. It is ignored before format 13.
         #[serde(default)]
         history: Vec<u8>,
+        /// They are from a `CapturedStream`, and must follow its messages. Needs format 13.
+        #[serde(default)]
+        supplements: Vec<Vec<u8>>,
     },
     /// Unpins the client of a priority group.
     Unpin {

@@ -284,9 +284,9 @@ pub enum Concern {
 }
 
 /// A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others.
+/// The key itself is content of that message, which monitoring must not show.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct BlockingKey {
-    pub key: String,
     pub stream_seq: u64,
     pub deliveries: u64,
     pub waiting: u64,
@@ -337,6 +337,8 @@ pub struct CapturedStream {
     pub dead_letters: Vec<LetterBackup>,
     /// The encoded identity of its history, which is empty before format 13.
     pub history: Vec<u8>,
+    /// The IDs of removed messages and the due times of schedules (`docs/formats.md#backups`).
+    pub supplements: Vec<Vec<u8>>,
 }
 
 /// A dead letter that waits for its `target`. Backups store these fields (`docs/formats.md#backups`).

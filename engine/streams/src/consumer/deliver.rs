@@ -131,13 +131,6 @@ impl Consumer {
         }
     }
 
-    /// Returns the first message of a watcher's listing that has been replaced, if it comes before `next`.
-    #[inline]
-    fn replaced_before(&mut self, next: u64) -> Option<u64> {
-        self.forget_delivered_replaced();
-        self.leader.replaced.first().copied().filter(|&seq| seq < next)
-    }
-
     #[inline]
     pub(super) fn has_receiver(&mut self, now_ns: i64) -> bool {
         if self.leader.wake_ns > now_ns || self.is_held() {
@@ -409,9 +402,13 @@ impl Consumer {
         (request, to, pin): (u32, &[u8], Option<&str>),
         ctx: &mut ConsumerContext<'_, B>,
     ) -> Option<usize> {
-        let is_replaced = !self.leader.replaced.is_empty() && self.leader.replaced.remove(&seq);
+        let replaced = if self.leader.replaced.is_empty() { None } else { self.leader.replaced.remove(&seq) };
+        let is_replaced = replaced.is_some();
         let num_pending = self.num_pending(ctx.store).saturating_sub(u64::from(!is_redelivery && !is_replaced));
-        let found = if is_replaced { Ok(ctx.store.removed_message(seq)) } else { ctx.store.message(seq) };
+        let found = match replaced {
+            Some(subject) => Ok(self.read_replaced(seq, subject, ctx.store)),
+            None => ctx.store.message(seq),
+        };
         let message = match found {
             Ok(Some(message)) => message,
             Ok(None) if is_replaced => return None,

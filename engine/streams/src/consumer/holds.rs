@@ -10,6 +10,8 @@ use super::{Consumer, RecentDeliveries};
 
 /// Further holds on one consumer are ignored.
 const HOLDS_MAX: usize = 4096;
+/// A consumer counts the reports of so many withheld deliveries, and forgets the oldest.
+const WITHHELD_MAX: usize = 16_384;
 /// After a returned delivery, its pull request gets nothing for this long. It stays, because its client may be reconnecting.
 const RETURN_HOLD_NS: i64 = 1_000_000_000;
 
@@ -27,9 +29,28 @@ pub(super) struct Holds {
     by_destination: BTreeSet<(DestinationHash, u64)>,
     /// No hold expires before this time.
     due_ns: i64,
+    /// How many servers have withheld a delivery, by its consumer sequence.
+    withheld: BTreeMap<u64, u64>,
 }
 
 impl Holds {
+    /// Counts a server that has withheld a delivery, and returns whether it was the last of the `servers`.
+    fn count_withheld(&mut self, consumer_seq: u64, servers: u64) -> bool {
+        let count = self.withheld.remove(&consumer_seq).unwrap_or(0) + 1;
+        if count < servers {
+            self.withheld.insert(consumer_seq, count);
+        }
+        if self.withheld.len() > WITHHELD_MAX {
+            self.withheld.pop_first();
+        }
+        count >= servers
+    }
+
+    /// Call when the consumer sequences start again.
+    pub(super) fn forget_withheld(&mut self) {
+        self.withheld.clear();
+    }
+
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
@@ -88,18 +109,27 @@ impl Consumer {
                 let destination = self.original_inbox(destination, seq, recent).unwrap_or(destination);
                 self.leader.holds.insert(id, Hold { destination, until_ns });
             }
-            HoldMessage::Return { destination, seq } => {
-                let destination = self.original_inbox(destination, seq, recent).unwrap_or(destination);
-                let until_ns = now_ns.saturating_add(RETURN_HOLD_NS);
-                self.leader.holds.insert(destination.hold_id(), Hold { destination, until_ns });
-                if let Some(delivered) = recent.take_returned(self.number, seq) {
-                    self.handle_undelivered(delivered, now_ns);
+            HoldMessage::Return { destination, seq } => self.take_back(destination, seq, recent, now_ns),
+            HoldMessage::Withheld { destination, seq, consumer_seq, servers } => {
+                if !self.leader.holds.count_withheld(consumer_seq, servers) {
+                    return;
                 }
+                self.take_back(destination, seq, recent, now_ns);
             }
             HoldMessage::Renew { id } => return self.leader.holds.renew(id, until_ns),
             HoldMessage::Release { id } => self.leader.holds.remove(id),
         }
         self.mark_held_requests();
+    }
+
+    /// Takes back a delivery that has reached nobody, and holds its destination for a moment.
+    fn take_back(&mut self, destination: DestinationHash, seq: u64, recent: &mut RecentDeliveries, now_ns: i64) {
+        let destination = self.original_inbox(destination, seq, recent).unwrap_or(destination);
+        let until_ns = now_ns.saturating_add(RETURN_HOLD_NS);
+        self.leader.holds.insert(destination.hold_id(), Hold { destination, until_ns });
+        if let Some(delivered) = recent.take_returned(self.number, seq) {
+            self.handle_undelivered(delivered, now_ns);
+        }
     }
 
     /// Returns the inbox of the request that got `seq`, if an import or a mapping has turned it into `seen` on the way.

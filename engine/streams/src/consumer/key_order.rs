@@ -15,9 +15,8 @@ use crate::encoding::binary::{Reader, Writer};
 use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Store};
 
-/// A report names this many keys of a consumer, and this much of each.
+/// A report has this many keys of a consumer.
 const REPORTED_KEYS_MAX: usize = 10;
-const REPORTED_KEY_BYTES_MAX: usize = 256;
 /// It looks for them among so many unacknowledged messages.
 const SEARCHED_KEYS_MAX: usize = 4096;
 
@@ -110,17 +109,16 @@ impl Consumer {
     }
 
     /// Returns the keys for which the oldest unacknowledged messages hold back others. At `max_ack_pending`, they all do.
-    pub(crate) fn blocking_keys(&self, store: &mut Store<impl BlockStorage>) -> Vec<BlockingKey> {
-        let Some(rule) = KeyRule::of(&self.config).filter(|_| self.is_ordered()) else { return Vec::new() };
+    pub(crate) fn blocking_keys(&self, store: &Store<impl BlockStorage>) -> Vec<BlockingKey> {
+        if !self.is_ordered() {
+            return Vec::new();
+        }
         let oldest = self.position.pending.iter().take(SEARCHED_KEYS_MAX);
         let blocking = oldest.filter(|entry| !entry.ack_proposed).filter_map(|entry| {
             let queued = self.leader.key_search.iter().flat_map(|search| search.queues.queued_after(entry.seq));
             let waiting = queued.filter(|&seq| store.contains(seq)).count() as u64;
-            let mut key = Vec::new();
-            (waiting > 0 || self.is_at_max_ack_pending()).then(|| rule.read(entry.seq, store, &mut key))??;
-            key.truncate(REPORTED_KEY_BYTES_MAX);
-            let key = String::from_utf8_lossy(&key).into_owned();
-            Some(BlockingKey { key, stream_seq: entry.seq, deliveries: entry.deliveries().into(), waiting })
+            let key = BlockingKey { stream_seq: entry.seq, deliveries: entry.deliveries().into(), waiting };
+            (waiting > 0 || self.is_at_max_ack_pending()).then_some(key)
         });
         blocking.take(REPORTED_KEYS_MAX).collect()
     }

@@ -22,6 +22,7 @@ mod key_order;
 mod key_queues;
 mod key_rule;
 mod key_search;
+mod listing;
 mod noting;
 mod number_list;
 mod pacing;
@@ -109,8 +110,6 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
 
 /// Maximum length of a `DeliveryRun`.
 const RUN_MAX: u32 = 1 << 20;
-/// A watcher's listing omits further messages that are replaced before their delivery.
-const REPLACED_MAX: usize = 65_536;
 
 /// Consecutive deliveries not yet proposed to the Raft log.
 #[derive(Debug, Clone, Copy)]
@@ -131,9 +130,8 @@ impl DeliveryRun {
 #[derive(Debug, Default)]
 struct LeaderState {
     stale_deliveries: stale_deliveries::StaleDeliveries,
-    /// For a watcher: the messages of its initial listing that later ones have replaced before their delivery.
-    /// Followers note them too, so that a listing stays complete through a change of leader.
-    replaced: std::collections::BTreeSet<u64>,
+    /// Followers and checkpoints have these too, so that a listing stays complete through a change of leader.
+    replaced: listing::Replaced,
     /// For a watcher of a mirror: the subjects that the origin has removed. Followers note them too.
     markers: VecDeque<Arc<Marker>>,
     /// For the consumer of a natsfleet mirror or source.
@@ -433,27 +431,6 @@ impl Consumer {
         }
     }
 
-    /// Notes, before `on_removed`, that a message gives way to a later one on its subject.
-    ///
-    /// A client that lists keys stops after as many messages as were pending at first. It would miss the key if the
-    /// updates of other keys came before its new message, so it still gets the old one.
-    #[inline]
-    pub(crate) fn on_replaced(&mut self, seq: u64) {
-        self.forget_delivered_replaced();
-        let is_watcher = self.config.flow_control && self.position.policy == AckPolicy::None;
-        let is_listed = self.config.deliver_policy == DeliverPolicy::LastPerSubject && seq <= self.replay_to;
-        if is_watcher && is_listed && self.position.is_undelivered(seq) && self.leader.replaced.len() < REPLACED_MAX {
-            self.leader.replaced.insert(seq);
-        }
-    }
-
-    #[inline]
-    fn forget_delivered_replaced(&mut self) {
-        while self.leader.replaced.first().is_some_and(|&seq| seq <= self.position.delivered.stream) {
-            self.leader.replaced.pop_first();
-        }
-    }
-
     /// Handles a purge of all messages before `first`.
     pub(crate) fn on_purged(&mut self, first: u64) {
         self.leader.lost_pending |= self.position.pending.first().is_some_and(|entry| entry.seq < first);
@@ -466,6 +443,7 @@ impl Consumer {
     pub(crate) fn reset(&mut self, stream: u64) {
         self.position.reset(stream);
         self.leader.runs.clear();
+        self.leader.holds.forget_withheld();
         (self.leader.key_search, self.leader.inherited_until) = (None, 0);
         (self.leader.stale_deliveries, self.leader.replaced) = Default::default();
         (self.leader.scanned_to, self.leader.has_scanned) = (0, false);

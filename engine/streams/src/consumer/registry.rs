@@ -9,13 +9,14 @@ use natsfleet_core::subjects::subject;
 use natsfleet_core::subjects::sublist::WildcardTrie;
 
 use super::key_rule::KeyRule;
+use super::listing::starts_with_listing;
 use super::number_list::NumberList;
 use super::pull::NEVER;
 use super::table::ConsumerTable;
 use super::takeover::Succession;
 use super::{Consumer, ConsumerContext, Ending};
 use crate::api::{Effects, StreamSetup, WallClock};
-use crate::encoding::binary::Reader;
+use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::pieces::Pieces;
 use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Store, Tally, MESSAGE_WORK, UNKNOWN_SUBJECT};
@@ -37,6 +38,8 @@ pub(crate) struct Consumers {
     direct_count: usize,
     /// Consumers whose metadata asks for order by key.
     ordered: BTreeSet<u32>,
+    /// Consumers that start with a listing of keys.
+    listings: BTreeSet<u32>,
     /// Consumers without a filter.
     unfiltered: NumberList,
     /// Maps filter subjects to indexes into `lists`.
@@ -67,6 +70,7 @@ impl Consumers {
             early_count: 0,
             direct_count: 0,
             ordered: BTreeSet::new(),
+            listings: BTreeSet::new(),
             unfiltered: NumberList::default(),
             filters: WildcardTrie::new(seeded_state(seed)),
             lists: Vec::new(),
@@ -204,6 +208,9 @@ impl Consumers {
         let Some(consumer) = self.list.get(number) else { return };
         self.direct_count += usize::from(consumer.config.direct);
         self.ordered.extend(KeyRule::of(&consumer.config).map(|_| number));
+        if starts_with_listing(&consumer.config) {
+            self.listings.insert(number);
+        }
         if consumer.filter().is_all() {
             self.unfiltered.insert(number);
         }
@@ -225,6 +232,7 @@ impl Consumers {
         let Some(consumer) = self.list.get(number) else { return };
         self.direct_count -= usize::from(consumer.config.direct);
         self.ordered.remove(&number);
+        self.listings.remove(&number);
         self.unfiltered.remove(number);
         for filter in consumer.filter().subjects() {
             let at = self.filters.get_or_insert_with(filter, || u32::MAX);
@@ -601,6 +609,30 @@ impl Consumers {
 
     pub(crate) fn restore_passed_over(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         self.ordered.iter().try_for_each(|number| self.list.get_mut(*number)?.restore_passed_over(format, rest))
+    }
+
+    /// Writes the checkpoint section with the replaced messages of listings.
+    pub(crate) fn save_listings(&self, format: Format, out: &mut Vec<u8>) {
+        if !format.has(Rule::SAVED_LISTINGS) {
+            return;
+        }
+        let listings = self.listings.iter().filter_map(|number| self.list.get(*number));
+        let saved: Vec<_> = listings.filter(|each| !each.is_early && !each.leader.replaced.is_empty()).collect();
+        let mut out = Writer(out);
+        out.u32(saved.len() as u32);
+        for consumer in saved {
+            out.u32(consumer.number);
+            consumer.save_replaced(&mut out);
+        }
+    }
+
+    pub(crate) fn restore_listings(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
+        if format.has(Rule::SAVED_LISTINGS) {
+            for _ in 0..rest.u32()? {
+                self.list.get_mut(rest.u32()?)?.restore_replaced(rest)?;
+            }
+        }
+        Some(())
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {

@@ -16,7 +16,7 @@ use natsfleet_core::collections::hash::{seeded_state, table_hash, SeededState};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::{PageKind, Pieces};
 
-const PAGE_BYTES: usize = 64 << 10;
+pub(super) const PAGE_BYTES: usize = 64 << 10;
 /// The time, the sequence and the length that precede an ID.
 const HEADER_BYTES: usize = 20;
 /// With more IDs than this, the index has `TABLES` tables instead of one.
@@ -24,15 +24,22 @@ const SINGLE_TABLE_IDS: usize = 4096;
 const TABLES: usize = 256;
 
 /// A stored ID.
-struct Record<'a> {
-    time_ns: i64,
-    seq: u64,
-    id: &'a [u8],
+pub(super) struct Record<'a> {
+    pub(super) time_ns: i64,
+    pub(super) seq: u64,
+    pub(super) id: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    fn read(rest: &mut Reader<'a>) -> Option<Self> {
+    pub(super) fn read(rest: &mut Reader<'a>) -> Option<Self> {
         Some(Self { time_ns: rest.i64()?, seq: rest.u64()?, id: rest.string()? })
+    }
+
+    #[inline]
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.time_ns.to_le_bytes());
+        out.extend_from_slice(&self.seq.to_le_bytes());
+        push_string(out, self.id);
     }
 
     fn bytes(&self) -> usize {
@@ -93,9 +100,7 @@ impl Pages {
         let at = self.list.len() - 1;
         let page = &mut self.list[at];
         let (offset, bytes) = (page.bytes.len(), Arc::make_mut(&mut page.bytes));
-        bytes.extend_from_slice(&record.time_ns.to_le_bytes());
-        bytes.extend_from_slice(&record.seq.to_le_bytes());
-        push_string(bytes, record.id);
+        record.write(bytes);
         (page.count, page.latest_ns) = (page.count + 1, page.latest_ns.max(record.time_ns));
         (self.count, self.bytes) = (self.count + 1, self.bytes + record.bytes());
         (self.first.wrapping_add(at as u32), offset as u32)
@@ -130,6 +135,8 @@ pub(crate) struct Dedupe {
     /// The table that is next checked for being too large.
     next_trimmed: usize,
     hash: SeededState,
+    /// The IDs up to this time do not count, although they stay until those before them have expired. Each entry sets it.
+    pub(super) ignored_until_ns: i64,
 }
 
 fn insert(table: &mut HashTable<Place>, place: Place) {
@@ -139,7 +146,8 @@ fn insert(table: &mut HashTable<Place>, place: Place) {
 impl Dedupe {
     pub(super) fn new(seed: u64) -> Self {
         let tables = vec![HashTable::new()];
-        Self { pages: Pages::default(), tables, table_bytes: 0, next_trimmed: 0, hash: seeded_state(seed) }
+        let hash = seeded_state(seed);
+        Self { pages: Pages::default(), tables, table_bytes: 0, next_trimmed: 0, hash, ignored_until_ns: i64::MIN }
     }
 
     #[inline]
@@ -152,7 +160,7 @@ impl Dedupe {
         let hash = self.hash.hash_one(id) as u32;
         let places = self.tables[self.table_of(hash)].iter_hash(table_hash(hash)).filter(|place| place.hash == hash);
         let mut records = places.filter_map(|place| Record::read(&mut Reader(self.pages.bytes_at(place)?)));
-        records.find(|record| record.id == id).map(|record| record.seq)
+        records.find(|record| record.id == id && record.time_ns > self.ignored_until_ns).map(|record| record.seq)
     }
 
     /// Adds an ID that is not yet present.
@@ -239,6 +247,12 @@ impl Dedupe {
         if self.tables[self.next_trimmed].capacity() > (self.pages.count / TABLES + 16) * 6 {
             self.rebuild_table(self.next_trimmed);
         }
+    }
+
+    /// Iterates over the encoded records of the newest `count` pages, oldest first.
+    pub(super) fn newest_pages(&self, count: usize) -> impl Iterator<Item = &[u8]> {
+        let pages = self.pages.list.iter().enumerate().skip(self.pages.list.len().saturating_sub(count));
+        pages.map(|(at, page)| if at == 0 { &page.bytes[self.pages.start..] } else { &page.bytes[..] })
     }
 
     /// Copies only the first page and the last.

@@ -197,7 +197,19 @@ impl Ingest {
     }
 
     pub(crate) fn expire_ids(&mut self, ctx: &StreamContext<'_>) {
-        self.dedupe.expire_until(ctx.time_ns.saturating_sub(ctx.config.duplicate_window));
+        let until_ns = ctx.time_ns.saturating_sub(ctx.config.duplicate_window);
+        self.dedupe.expire_until(until_ns);
+        if ctx.format.has(Rule::RESTORED_SUPPLEMENTS) {
+            self.dedupe.ignored_until_ns = until_ns;
+        }
+    }
+
+    /// Adds the ID of a message in a backup, unless it is known or older than the duplicate window.
+    pub(crate) fn restore_id(&mut self, id: &[u8], seq: u64, time_ns: i64, ctx: &StreamContext<'_>) {
+        let is_recent = ctx.time_ns.saturating_sub(time_ns) < ctx.config.duplicate_window;
+        if is_recent && self.dedupe.find(id).is_none() {
+            self.dedupe.add(id, seq, time_ns.min(ctx.time_ns));
+        }
     }
 
     /// Returns when a stream without new entries must expire its IDs. It may be refusing messages for the memory they take.

@@ -15,6 +15,7 @@ mod reads;
 mod records;
 mod republish;
 mod schedules;
+mod supplements;
 mod validation;
 
 pub use batch_limits::{BatchLimits, OpenBatches};
@@ -22,6 +23,7 @@ pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
 pub(crate) use records::{OUTCOME_RECORD, REPLAYED_RECORD};
 pub(crate) use schedules::due_records;
+pub(crate) use supplements::{propose_supplements, SupplementsDraft};
 
 use natsfleet_core::collections::hash::Rng;
 use natsfleet_core::imports::imported_batch_reply;
@@ -210,6 +212,7 @@ impl Publisher {
         match record {
             PublisherRecord::Limits(limits) => self.limits = limits,
             PublisherRecord::Zone(name) => ingest.zones.add(name),
+            PublisherRecord::Supplement(bytes) => supplements::apply(bytes, ingest, contents, ctx),
             PublisherRecord::Fire(firing, _) if ctx.config.sealed || !contents.schedules().is_pending(firing) => {}
             PublisherRecord::Fire(_, message) => {
                 let seed = contents.store().totals().last_seq;

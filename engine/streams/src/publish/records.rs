@@ -1,4 +1,4 @@
-//! The bodies of `Publisher` records: decisions that depend on the leader's clock, options or release.
+//! The bodies of `Publisher` records: decisions that depend on the leader's clock, options or release, or on a backup.
 
 use super::batch_limits::AppliedLimits;
 use crate::encoding::binary::{Reader, Writer};
@@ -8,6 +8,7 @@ use crate::schedule::Firing;
 const FIRE: u8 = 1;
 const ZONE: u8 = 2;
 const LIMITS: u8 = 3;
+const SUPPLEMENT: u8 = 6;
 /// Types that only the stream's replay reads. Applying them changes nothing, so earlier releases can ignore them.
 pub(crate) const OUTCOME_RECORD: u8 = 4;
 pub(crate) const REPLAYED_RECORD: u8 = 5;
@@ -19,6 +20,8 @@ pub(super) enum PublisherRecord<'a> {
     Zone(&'a [u8]),
     /// The batch limits for the publishes that follow.
     Limits(AppliedLimits),
+    /// An encoded supplement of a backup.
+    Supplement(&'a [u8]),
 }
 
 impl<'a> PublisherRecord<'a> {
@@ -29,6 +32,7 @@ impl<'a> PublisherRecord<'a> {
             }
             ZONE => Self::Zone(rest.string()?),
             LIMITS => Self::Limits(AppliedLimits::read(&mut rest)?),
+            SUPPLEMENT => Self::Supplement(rest.0),
             _ => return None,
         })
     }
@@ -50,6 +54,10 @@ impl<'a> PublisherRecord<'a> {
                 Self::Limits(limits) => {
                     out.u8(LIMITS);
                     limits.write(out.0);
+                }
+                Self::Supplement(bytes) => {
+                    out.u8(SUPPLEMENT);
+                    out.0.extend_from_slice(bytes);
                 }
             }
         });

@@ -357,7 +357,7 @@ impl<B: BlockStorage> Contents<B> {
             self.store.add_work(2);
             consumer.note_removal(cause == Cause::Replaced);
             match cause {
-                Cause::Replaced => consumer.on_replaced(seq),
+                Cause::Replaced => consumer.on_replaced(seq, id),
                 Cause::Displaced if is_leader => consumer.on_displaced(seq, 1, ctx.now_ns),
                 Cause::Displaced | Cause::Other => {}
             }

@@ -4,7 +4,7 @@
 //! zone database, so only the leader acts on them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::{Arc, LazyLock};
 
 use memchr::memmem::Finder;
@@ -30,7 +30,8 @@ static PREFIX_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(H
 #[derive(Debug)]
 struct Schedule {
     subject: Arc<[u8]>,
-    /// The sequence of the last message that it produced, or 0.
+    /// The sequence of the last message that it produced. Without one it is 0, or the schedule's own sequence if a
+    /// backup had its due time.
     revision: u64,
     due_ns: i64,
 }
@@ -112,12 +113,24 @@ impl ScheduleIndex {
         Ok(())
     }
 
-    /// Skips the past occurrences of repeating schedules that have produced no stored message. After a restore, those
-    /// messages may have been consumed.
+    /// Skips the past occurrences of repeating schedules that have produced no stored message. After a restore
+    /// without due times, those messages may have been consumed.
     pub(crate) fn skip_missed(&mut self, now_ns: i64) {
         let missed = self.due(now_ns).filter(|(_, firing)| firing.revision == 0);
         let missed: Vec<_> = missed.map(|(_, firing)| (firing.seq, now_ns)).collect();
         self.restarts.extend(missed);
+    }
+
+    /// Iterates in ascending order over the due times and sequences that follow `previous`.
+    pub(crate) fn due_times_after(&self, previous: Option<(i64, u64)>) -> impl Iterator<Item = (i64, u64)> + '_ {
+        self.by_due.range((previous.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).copied()
+    }
+
+    /// Gives a schedule the due time that a backup has recorded, which `skip_missed` then leaves alone.
+    pub(crate) fn restore_due_time(&mut self, seq: u64, due_ns: i64) {
+        if let Some(schedule) = self.take(seq) {
+            self.insert(seq, Schedule { revision: schedule.revision.max(seq), due_ns, ..schedule });
+        }
     }
 
     /// Restarts all schedules after a clock that ran far ahead was corrected.

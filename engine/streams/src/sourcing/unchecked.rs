@@ -61,10 +61,8 @@ fn store_at_origin_seq(
     if ctx.format.has(Rule::COMPLETE_RESTORES) && key == RESTORED {
         ingest.set_last_id(id);
     }
-    let is_recent = ctx.time_ns.saturating_sub(time_ns) < ctx.config.duplicate_window;
-    let id = id.filter(|_| key == RESTORED && identity == WITH_MESSAGE_ID && is_recent);
-    if let Some(id) = id.filter(|id| ingest.dedupe.find(id).is_none()) {
-        ingest.dedupe.add(id, seq, time_ns.min(ctx.time_ns));
+    if let Some(id) = id.filter(|_| key == RESTORED && identity == WITH_MESSAGE_ID) {
+        ingest.restore_id(id, seq, time_ns, ctx);
     }
     contents.enforce_limits(message.subject, ctx);
 }

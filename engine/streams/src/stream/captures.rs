@@ -7,6 +7,7 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 use super::reads::ConsumerBackups;
 use super::Stream;
 use crate::api::{ApiError, CapturedStream, ConsumerBackup, InfoRequest, LetterBackup};
+use crate::publish::SupplementsDraft;
 use crate::query::InfoDetails;
 use crate::store::{BlockStorage, CaptureEnd, Step, Unfinished, MESSAGE_WORK};
 
@@ -25,6 +26,7 @@ pub(super) struct CaptureDraft {
     has_details: bool,
     with_consumers: bool,
     letters: Vec<LetterBackup>,
+    supplements: SupplementsDraft,
     consumers: ConsumerBackups,
 }
 
@@ -59,6 +61,7 @@ impl<B: BlockStorage> Stream<B> {
             has_details: false,
             with_consumers,
             letters: Vec::new(),
+            supplements: SupplementsDraft::default(),
             consumers: ConsumerBackups::new(String::new(), None),
         })
     }
@@ -74,6 +77,7 @@ impl<B: BlockStorage> Stream<B> {
             draft.details.advance(self.store(), &draft.request, step)?;
             draft.has_details = true;
         }
+        draft.supplements.advance(&self.ingest, &self.contents, step)?;
         let mut consumers = Vec::new();
         if draft.with_consumers {
             for letter in self.dead_letters.outbox().back_up_from(draft.letters.len()) {
@@ -91,6 +95,7 @@ impl<B: BlockStorage> Stream<B> {
             source_seqs: self.sourcing.views(None, 0).iter().map(|source| source.seq).collect(),
             dead_letters: std::mem::take(&mut draft.letters),
             history: self.back_up_history(),
+            supplements: std::mem::take(&mut draft.supplements.encoded),
         })
     }
 

@@ -253,12 +253,13 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.dedupe.save(&mut pieces);
         self.contents.consumers_mut().save(format, self.env.clock(), &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
+        self.contents.consumers().save_listings(format, pieces.open());
         self.dead_letters.save(format, pieces.open());
         pieces
     }
 
     /// Returns all that is equal on replicas that have applied the same entries, apart from the messages: the store's
-    /// totals, and the sections of `save` without the redelivery timers. Simulations compare it.
+    /// totals, and the sections of `save` without the redelivery timers and listings. Simulations compare it.
     pub fn replicated_state(&mut self) -> Vec<StatePart> {
         let (format, mut consumers) = (self.env.format(), Pieces::default());
         self.contents.consumers_mut().save(Format::V1, self.env.clock(), &mut consumers);
@@ -321,6 +322,7 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.restore_consumers(rest, self.env.setup())?;
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;
         self.contents.consumers_mut().restore_passed_over(self.env.format(), rest)?;
+        self.contents.consumers_mut().restore_listings(self.env.format(), rest)?;
         self.dead_letters.restore(self.env.format(), rest, &mut self.contents)
     }
 

@@ -14,6 +14,7 @@ use crate::api::{
 use crate::backup::{iter_messages, propose_entries};
 use crate::consumer::Ending;
 use crate::formats::Rule;
+use crate::publish::propose_supplements;
 use crate::retention::{Contents, Loading, Needed};
 use crate::sourcing::Sourcing;
 use crate::store::{BlockStorage, Step, Unfinished};
@@ -137,11 +138,13 @@ impl<B: BlockStorage> Stream<B> {
                 CommandV1::Reset(reset)
             }
             Command::SetState { name, state } => CommandV1::SetState(SetState { name, state }),
-            Command::EndBatch { remove, sources, dead_letters, history } => {
-                if let Err(error) = self.propose_history(&history, out) {
-                    return out.responses.push((request_id, Err(error)));
-                }
-                if let Err(error) = self.dead_letters.propose_restored(dead_letters, self.env.format(), out) {
+            Command::EndBatch { remove, sources, dead_letters, history, supplements } => {
+                let format = self.env.format();
+                let proposed = self
+                    .propose_history(&history, out)
+                    .and_then(|()| propose_supplements(&supplements, format, out))
+                    .and_then(|()| self.dead_letters.propose_restored(dead_letters, format, out));
+                if let Err(error) = proposed {
                     return out.responses.push((request_id, Err(error)));
                 }
                 CommandV1::EndBatch(EndBatch {

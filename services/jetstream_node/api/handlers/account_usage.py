@@ -78,11 +78,11 @@ def sum_led_totals(account: Account, nodes: Iterable[LedTotals]) -> AccountUsage
 
 
 def sum_streams(account: Account, by_group: Mapping[int, Usage]) -> AccountUsage:
-    """Add up the usage of each stream. One that is not in `by_group` counts with its last reported size."""
+    """Add up the usage of each stream. One that is not in `by_group` counts as it was last reported."""
     usage = defaultdict[int, UsageSum](UsageSum)
     for stream in account.streams.values():
         assignment = stream.assignment
-        current = by_group.get(assignment.group) or Usage(stream.reported_bytes, 0)
+        current = by_group.get(assignment.group) or Usage(stream.reported_bytes, len(assignment.list_consumers()))
         total = usage[max(assignment.config.num_replicas, 1)]
         if assignment.group not in by_group:
             total.unreported += 1

@@ -17,7 +17,13 @@ from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
 from services.jetstream_node.backup.captures import Capture, take_capture
-from services.jetstream_node.backup.consumers import HistoryStep, LettersStep, decode_configs, plan_restore
+from services.jetstream_node.backup.consumers import (
+    HistoryStep,
+    LettersStep,
+    SupplementsStep,
+    decode_configs,
+    plan_restore,
+)
 from services.jetstream_node.backup.letters import check_letters
 from services.jetstream_node.backup.transfer import BackupTransfers, describe_state
 from services.jetstream_node.meta.entries import RecordBackup
@@ -34,7 +40,13 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_reserved_destination, is_too_long
 from services.shared.backup.archive import HISTORY_FORMAT_MIN, read_entry
-from services.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS, split_letters
+from services.shared.backup.letters import (
+    LETTERS_FORMAT_MIN,
+    SUPPLEMENTS_FORMAT_MIN,
+    WITHOUT_LETTERS,
+    split_letters,
+    split_supplements,
+)
 from services.shared.backup.requests import BackupAccounts
 from services.shared.engine.queries import LetterBackup
 from services.shared.process.batches import for_each_batch
@@ -121,7 +133,8 @@ class BackupHandlers:
         except ApiError:
             capture.release()
             raise
-        return capture
+        # Nothing tells whether the user could have read the removed messages whose IDs these have.
+        return capture._replace(stream=replace(capture.stream, supplements=[]))
 
     async def restore(self, request: Request) -> RestoreStarted:
         """Start a restore and return the subject to which the client uploads the backup."""
@@ -221,6 +234,10 @@ class BackupHandlers:
         await for_each_batch(list(backup.consumers.items()), lambda batch: configs.update(decode_configs(batch)))
         for consumer in configs.values():
             check_restored_consumer(request, consumer)
+        if self._meta.machine.store_format >= SUPPLEMENTS_FORMAT_MIN:
+            for supplements in split_supplements(backup.supplements):
+                step = SupplementsStep(msgspec.to_builtins(supplements))
+                await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
         await self._restore_letters(request, stream, backup.dead_letters)
         for phase in plan_restore(backup.consumers, configs, config, now=request.now):
             await self._rpc.call_side_by_side(stream.group, (map(messages.RestoreConsumer, steps) for steps in phase))

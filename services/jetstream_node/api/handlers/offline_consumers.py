@@ -74,7 +74,7 @@ class OfflineConsumerHandlers:
         assignment = request.stream().assignment
         if assignment.has_unrecorded_consumers or not is_recorded(self._meta.machine, assignment):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        return {name: at for name, at in assignment.consumers.items() if not assignment.has_deleted(name, at)}
+        return assignment.list_consumers()
 
     def _check_not_deleted(self, request: Request) -> None:
         if not is_empty(request.body):

@@ -146,6 +146,7 @@ async def _encode_head(stream: Stream, capture: Capture, *, capture_id: int) -> 
             "sources": {str(index): seq for index, seq in enumerate(captured.source_seqs)},
             "dead_letters": captured.dead_letters,
             "history": captured.history,
+            "supplements": captured.supplements,
             "capture": capture_id,
         }
         return add_saved_consumers(encode_json(head), saved)

@@ -54,6 +54,8 @@ class ImportHandler:
             raise ApiError(ErrorCode.UNAVAILABLE, "the previous batch is missing; send this one again after it")
         removed = [SequenceRange(*each) for each in batch.remove]
         loaded = await load_batch(self._store, stream, batch.entries, removed, is_granted=request.is_granted)
+        if batch.supplements:
+            await self._store.execute(stream.group, EndBatch(supplements=batch.supplements))
         if batch.dead_letters:
             check_restored_letters(request)
             check_letters(batch.dead_letters)

@@ -272,7 +272,10 @@ impl Engine {
             let id = self.claims.flushes.start(FlushRequest { flushes_routes: false, ..request }, routes.clone());
             routes.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Flush { id }.encode()));
         } else if let Some(slot) = self.conns.slot_of(request.cid) {
-            self.conns.send(slot, &ClaimControl::Done { id: request.id }.encode());
+            match self.conns.get(slot).is_some_and(Conn::is_client) {
+                true => self.interest_checks.on_confirmed(request.id),
+                false => self.conns.send(slot, &ClaimControl::Done { id: request.id }.encode()),
+            }
         }
     }
 

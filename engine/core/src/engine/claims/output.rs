@@ -8,14 +8,28 @@ use crate::protocol::claim::GroupKey;
 use crate::role_link::control::ClaimControl;
 
 impl Engine {
-    /// Flushes the gateways and then the routes, as soon as no output of the group waits in this router.
+    /// Flushes the peers as soon as no output of the group waits in this router.
     pub(super) fn flush_output_of(&mut self, group: GroupKey, request: FlushRequest) {
         if self.claims.table.has_waiting_output(group) {
             self.claims.output_flushes.insert(group, request);
             return;
         }
+        self.flush_peers(request);
+    }
+
+    fn confirming_gateways(&self) -> impl Iterator<Item = u32> + '_ {
         let confirms = |&slot: &u32| self.conns.get(slot).is_some_and(|conn| conn.follows_claims());
-        let gateways: Vec<u32> = self.gateways.outbound().iter().copied().filter(confirms).collect();
+        self.gateways.outbound().iter().copied().filter(confirms)
+    }
+
+    pub(in crate::engine) fn has_peers_to_flush(&self) -> bool {
+        self.confirming_gateways().next().is_some()
+            || self.routes.peers().iter().any(|&slot| self.has_followed_claims(slot))
+    }
+
+    /// Flushes the gateways and then the routes.
+    pub(in crate::engine) fn flush_peers(&mut self, request: FlushRequest) {
+        let gateways: Vec<u32> = self.confirming_gateways().collect();
         if gateways.is_empty() {
             return self.confirm(request);
         }

@@ -237,7 +237,9 @@ impl<'a> Dispatcher<'a> {
         }
         let Some((sub, exhausted)) = self.subs.for_delivery(target.sub) else { return false };
         if sub.filtered && is_denied(conn, sub, delivered_subject(matched, target, sub)) {
-            self.outcome.is_withheld |= !is_observer(&sub.subject);
+            if !is_observer(&sub.subject) {
+                self.outcome.withheld = Withheld::FromReceiver;
+            }
             return self.skip(message, matched, target, annotated::SUBSCRIPTION_DENIES);
         }
         let delivery = ConsumerDelivery::from_message(message);
@@ -245,13 +247,15 @@ impl<'a> Dispatcher<'a> {
             if check.is_restricted && !conn.read_scope().allows(delivery.subject) {
                 check.denied_subs.push(target.sub);
                 // Any other subscription is revoked, which returns its deliveries.
-                self.outcome.is_withheld |= sub.subject.ends_with(b">") && !is_observer(&sub.subject);
+                if sub.subject.ends_with(b">") {
+                    self.outcome.withheld.add(&sub.subject);
+                }
                 return false;
             }
         }
         let filters = sub.filtered || conn.filters_deliveries;
         if filters && delivery.as_ref().is_some_and(|delivery| is_denied(conn, sub, delivery.subject)) {
-            self.outcome.is_withheld |= !is_observer(&sub.subject);
+            self.outcome.withheld.add(&sub.subject);
             return false;
         }
         if sub.max != 0 && sub.delivered >= sub.max {
@@ -499,14 +503,29 @@ impl<'a> RemoteCandidates<'a> {
     }
 }
 
+/// From whom permissions have kept a message.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Withheld {
+    #[default]
+    No,
+    /// Only from subscriptions that are so wide that they may merely be observing.
+    FromObserver,
+    FromReceiver,
+}
+
+impl Withheld {
+    fn add(&mut self, filter: &[u8]) {
+        *self = (*self).max(if is_observer(filter) { Self::FromObserver } else { Self::FromReceiver });
+    }
+}
+
 /// The result of delivering one message.
 #[derive(Default)]
 pub(crate) struct FanOut {
     pub receivers: u64,
     /// The message went to a backlogged stream or role link.
     pub throttled: bool,
-    /// Permissions have kept the message from a subscriber that is no mere observer.
-    pub is_withheld: bool,
+    pub withheld: Withheld,
     pub out_msgs: u64,
     pub out_bytes: u64,
     pub routed_msgs: u64,

@@ -142,7 +142,7 @@ fn backlog_of_a_stuck_key_is_longer_than_the_queues_and_delays_no_other_key() {
     assert_eq!(harness.available(), [1, 5]);
     (1..100).for_each(|round| assert_eq!(harness.after_response(5 * round, "+ACK"), [5 * round + 5]));
     let views = harness.query(json!({"consumers": {}}));
-    assert_eq!(views[0]["blocking_keys"], json!([{"key": "a.x", "stream_seq": 1, "deliveries": 1, "waiting": 8}]));
+    assert_eq!(views[0]["blocking_keys"], json!([{"stream_seq": 1, "deliveries": 1, "waiting": 8}]));
     harness.lose_leader();
     harness.advance(2 * SECOND);
     assert_eq!(harness.counts(), [0, 2, 0, 399]);

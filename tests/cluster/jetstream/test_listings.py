@@ -1,0 +1,75 @@
+"""The first messages of a watcher have each key once, however many of them are overwritten before their delivery."""
+
+import pytest
+
+from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
+from tests.simulator.scenarios import simulated, simulated_cluster
+
+LISTING = {
+    "deliver_subject": "watch",
+    "deliver_policy": "last_per_subject",
+    "filter_subject": "S.>",
+    "ack_policy": "none",
+    "flow_control": True,
+    "idle_heartbeat": 60 * 10**9,
+    "headers_only": True,
+}
+
+
+async def write(js, keys, value=b"v"):
+    await js.client.send(b"".join(b"PUB S.%d %d\r\n%b\r\n" % (key, len(value), value) for key in keys[:-1]))
+    assert "seq" in await js.publish(f"S.{keys[-1]}", value)
+
+
+async def list_keys(js, count):
+    """Stop after the number of messages that were pending at first, as client libraries do."""
+    await js.client.send(b"SUB watch 99\r\n")
+    keys = []
+    while len(keys) < count:
+        message = await js.client.expect_message()
+        if message.subject != "watch":
+            keys.append(int(message.subject.removeprefix("S.")))
+        elif message.reply:
+            await js.client.send(b"PUB %s 0\r\n\r\n" % message.reply.encode())
+    return keys
+
+
+async def test_listing_has_every_key_after_very_many_overwrites(fleet):
+    keys = list(range(66_000))
+    await JetStreamCluster(fleet, 1).start().wait_healthy()
+    async with jetstream_client(fleet["n1"]) as js:
+        await js.create_stream_when_ready("S", max_msgs_per_subject=1, storage="memory")
+        await write(js, keys)
+        assert (await js.create_consumer("S", "C", **LISTING))["num_pending"] == len(keys)
+        await write(js, keys[::-1])
+        assert await list_keys(js, len(keys)) == keys
+
+
+@pytest.mark.parametrize("storage", ["file", "memory"])
+@simulated
+async def test_listing_has_the_keys_whose_old_records_are_freed(storage):
+    keys = list(range(20))
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("S", max_msgs_per_subject=1, storage=storage)
+        for key in keys:
+            await write(js, [key], bytes(900_000))
+        await js.create_consumer("S", "C", **LISTING)
+        await write(js, [len(keys)])
+        await write(js, keys[:-1])
+        await js.api("STREAM.INFO.S")
+        assert await list_keys(js, len(keys)) == keys
+
+
+@simulated
+async def test_listing_has_the_keys_that_were_overwritten_before_a_restart():
+    keys = [0, 1, 2]
+    async with simulated_cluster(tags={"n1": "n1"}) as cluster, cluster.client("n2") as js:
+        await js.create_stream_when_ready("S", max_msgs_per_subject=2, placement={"tags": ["n1"]})
+        await js.wait_for_stream_interest("S.0")
+        await write(js, keys)
+        await js.create_consumer("S", "C", **LISTING)
+        await write(js, [0, 0, 1, 1])
+        await cluster.stop("n1")
+        await cluster.start("n1").wait_ready()
+        assert await list_keys(js, len(keys)) == keys
