@@ -98,8 +98,8 @@ impl Engine {
     fn widen_rollups<'q>(&self, slot: u32, filter: &[u8], queue: Option<&'q [u8]>) -> Option<&'q [u8]> {
         let permissions = self.conns.get(slot).and_then(|conn| conn.admission.permissions.as_deref());
         match LinkedStream::parse(queue) {
-            Some(LinkedStream::WithRollups) if permissions.is_some_and(|each| !each.can_subscribe(filter, None)) => {
-                Some(LinkedStream::WithWiderRollups.queue())
+            Some(LinkedStream::RollsUpSubject) if permissions.is_some_and(|each| !each.can_subscribe(filter, None)) => {
+                Some(LinkedStream::RollsUpOtherSubjects.queue())
             }
             _ => queue,
         }

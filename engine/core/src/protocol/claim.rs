@@ -24,24 +24,26 @@ pub(crate) const HUB_STREAM_QUEUE: &[u8] = b"$NF.CLAIM.STREAM.HUB";
 /// leafnodes are thus one subscription, and no names cross the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkedStream {
-    WithoutRollups,
+    Ordinary,
     /// A rollup of the whole stream removes only the messages of this subject.
-    WithRollups,
+    RollsUpSubject,
     /// Such a rollup also removes those of other subjects.
-    WithWiderRollups,
+    RollsUpOtherSubjects,
 }
 
 impl LinkedStream {
     pub(crate) fn parse(queue: Option<&[u8]>) -> Option<Self> {
         let queue = queue?;
-        [Self::WithoutRollups, Self::WithRollups, Self::WithWiderRollups].into_iter().find(|each| each.queue() == queue)
+        [Self::Ordinary, Self::RollsUpSubject, Self::RollsUpOtherSubjects]
+            .into_iter()
+            .find(|each| each.queue() == queue)
     }
 
     pub(crate) fn queue(self) -> &'static [u8] {
         match self {
-            Self::WithoutRollups => b"$NF.CLAIM.STREAM.LINKED",
-            Self::WithRollups => b"$NF.CLAIM.STREAM.LINKED_ROLLUPS",
-            Self::WithWiderRollups => b"$NF.CLAIM.STREAM.LINKED_WIDER_ROLLUPS",
+            Self::Ordinary => b"$NF.CLAIM.STREAM.LINKED",
+            Self::RollsUpSubject => b"$NF.CLAIM.STREAM.LINKED_ROLLUPS",
+            Self::RollsUpOtherSubjects => b"$NF.CLAIM.STREAM.LINKED_WIDER_ROLLUPS",
         }
     }
 
@@ -49,14 +51,14 @@ impl LinkedStream {
     pub(crate) fn describing(queue: Option<&[u8]>) -> Option<Self> {
         let Some((_, details)) = split_announcement(queue) else { return Self::parse(queue) };
         Some(match details.first() {
-            Some(b'r') => Self::WithRollups,
-            Some(b'R') => Self::WithWiderRollups,
-            _ => Self::WithoutRollups,
+            Some(b'r') => Self::RollsUpSubject,
+            Some(b'R') => Self::RollsUpOtherSubjects,
+            _ => Self::Ordinary,
         })
     }
 
     pub(crate) fn allows_rollups(self) -> bool {
-        self != Self::WithoutRollups
+        self != Self::Ordinary
     }
 }
 

@@ -177,9 +177,9 @@ impl Sender<'_> {
             } else if let Some(stream) = LinkedStream::parse(sub.queue.as_deref()) {
                 match stream {
                     _ if self.leads_back(sub) => {}
-                    LinkedStream::WithoutRollups => {}
-                    LinkedStream::WithRollups => changed.push(&sub.subject),
-                    LinkedStream::WithWiderRollups => changed.push(b">"),
+                    LinkedStream::Ordinary => {}
+                    LinkedStream::RollsUpSubject => changed.push(&sub.subject),
+                    LinkedStream::RollsUpOtherSubjects => changed.push(b">"),
                 }
             } else if self.conn.is_client() && self.may_be_remote_stream(sub) {
                 changed.push(&sub.subject);
