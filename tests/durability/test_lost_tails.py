@@ -295,6 +295,11 @@ async def test_ack_of_a_lost_message_does_not_acknowledge_its_successor(policy: 
             for kind in (b"+ACK", b"+TERM"):
                 await js.ack(lost, kind)
                 assert (await js.api("CONSUMER.INFO.JOBS.WORKER"))["num_ack_pending"] == 1
+        await site.stop()
+        await site.start()
+        async with jetstream_client(site.server) as js:
+            await js.ack(lost)
+            assert (await js.api("CONSUMER.INFO.JOBS.WORKER"))["num_ack_pending"] == 1
             await js.ack(new)
             assert (await js.api("CONSUMER.INFO.JOBS.WORKER"))["num_ack_pending"] == 0
     finally:

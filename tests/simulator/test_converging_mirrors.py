@@ -38,12 +38,14 @@ async def create_mirror(js, name, origin, **config):
 
 
 @asynccontextmanager
-async def watch(node, stream, subject):
+async def watch(node, stream, subject, **start):
     """Yield a function that returns the subject, headers and payload of the next update, and checks its numbering."""
     async with jetstream_client(node) as js:
         await js.client.subscribe("watcher", sid="watcher")
         config = {"deliver_subject": "watcher", "deliver_policy": "new", "ack_policy": "none", "mem_storage": True}
-        await js.api(f"CONSUMER.CREATE.{stream}", stream_name=stream, config=config | {"filter_subject": subject})
+        await js.api(
+            f"CONSUMER.CREATE.{stream}", stream_name=stream, config=config | start | {"filter_subject": subject}
+        )
         sender, updates = trio.open_memory_channel(math.inf)
 
         async def read():
@@ -145,7 +147,14 @@ async def test_full_mirror_of_an_object_store_gets_the_room_that_its_origin_has_
             await js.api("STREAM.PURGE.OBJ_a")
             subject, _, info = await next_update()
             assert subject == "$O.a.M.b2xk"
-            assert json.loads(info) == {"name": "old", "size": 0, "chunks": 0, "deleted": True}
+            assert json.loads(info) == {
+                "name": "old",
+                "bucket": "a",
+                "nuid": "",
+                "size": 0,
+                "chunks": 0,
+                "deleted": True,
+            }
 
 
 @simulated
@@ -175,3 +184,48 @@ async def test_source_copies_nothing_twice_from_an_origin_that_is_restored_witho
 
         assert "from sequence 4 on" in (await eventually(find_error, within_s=WAIT_S))["description"]
         assert (await js.state("ARCHIVE"))["messages"] == 4
+
+
+@simulated
+async def test_watcher_that_resumes_learns_of_the_keys_that_vanished_before_a_restart():
+    async with simulated_cluster(count=1) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream("KV_a", subjects=["$KV.a.>"], **BUCKET)
+            await create_mirror(js, "KV_b", "KV_a", **BUCKET)
+            await js.publish("$KV.a.other.key")
+            await put(js, "a", back="1", gone="2", kept="3")
+            await js.wait_for_messages("KV_b", 4)
+            for key in ("other.key", "back", "gone"):
+                await purge(js, key, "a")
+            await js.wait_for_messages("KV_b", 1)
+            await put(js, "a", back="4")
+            await js.wait_for_messages("KV_b", 2)
+        await cluster.stop("n1")
+        await cluster.start().wait_ready()
+        start = {"deliver_policy": "by_start_sequence", "opt_start_seq": 5}
+        async with watch(cluster.fleet["n1"], "KV_b", "$KV.a.*", **start) as next_update:
+            assert await next_update() == ("$KV.a.back", b"", b"4")
+            subject, headers, _ = await next_update()
+            assert (subject, b"KV-Operation: DEL" in headers) == ("$KV.a.gone", True)
+
+
+@simulated
+async def test_watcher_that_pulls_learns_of_a_vanished_key_and_of_a_marker_that_was_compacted_unread():
+    async with simulated_cluster(count=1) as cluster, cluster.client("n1") as js:
+        await js.create_stream("KV_a", subjects=["$KV.a.>"], **BUCKET)
+        await create_mirror(js, "KV_b", "KV_a", **BUCKET)
+        await put(js, "a", purged="1", deleted="2")
+        await js.wait_for_messages("KV_b", 2)
+        config = {"name": "W", "deliver_policy": "new", "ack_policy": "none", "mem_storage": True}
+        await js.api("CONSUMER.CREATE.KV_b.W", stream_name="KV_b", config=config)
+        await js.publish("$KV.a.deleted", b"", "KV-Operation: DEL")
+        await expect_bucket(cluster.fleet["n1"], {"purged": "1"}, "b")
+        await js.api("STREAM.PURGE.KV_a")
+        await js.wait_for_messages("KV_b", 0)
+        await js.pull("KV_b", "W", {"batch": 1, "max_bytes": 10})
+        assert await js.next_status() == "409 Message Size Exceeds MaxBytes"
+        await js.pull("KV_b", "W", {"batch": 3, "no_wait": True})
+        for key in ("purged", "deleted"):
+            marker = await js.next_delivery()
+            assert (marker.subject, b"KV-Operation: DEL" in marker.header) == (f"$KV.a.{key}", True)
+        assert await js.next_status() == "404 No Messages"

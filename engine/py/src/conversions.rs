@@ -420,6 +420,11 @@ impl ToPy for queries::DeadLetterBacklog {
         Self { stream, pending, error } => instance!(py, queries.DeadLetterBacklog(stream, pending, error)),
     } }
 }
+impl ToPy for queries::EarlierOrigin {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { identity, seq } => instance!(py, queries.EarlierOrigin(identity, seq)),
+    } }
+}
 impl FromPy for queries::InfoRequest {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { deleted_details, subjects_filter, offset, at_once })) }
 }
@@ -489,7 +494,7 @@ impl ToPy for queries::SequenceInfo {
 }
 impl ToPy for queries::SourceView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { key, index, config, seq, message_seq, message_time, identity, lag, active, error, has_history, removals, rebuilds, is_rebuilding } => instance!(py, queries.SourceView(key, index, config, seq, message_seq, message_time, identity, lag, active, error, has_history, removals, rebuilds, is_rebuilding)),
+        Self { key, index, config, seq, message_seq, message_time, identity, lag, active, error, has_history, removals, rebuilds, is_rebuilding, earlier_origins } => instance!(py, queries.SourceView(key, index, config, seq, message_seq, message_time, identity, lag, active, error, has_history, removals, rebuilds, is_rebuilding, earlier_origins)),
     } }
 }
 impl ToPy for queries::StoredMessage {
@@ -523,7 +528,7 @@ impl ToPy for queries::WaitingConsumer {
     } }
 }
 impl FromPy for commands::AttachSource {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { link, key, deliver, identity, label, after_seq, takes_acks, rebuilds })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { link, key, deliver, identity, label, after_seq, takes_acks, rebuilds, is_behind_mirror })) }
 }
 impl FromPy for commands::Command {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(match variant(value)?.to_str()? {

@@ -66,9 +66,9 @@ pub mod events {
 pub mod queries {
     pub use natsfleet_streams::api::{
         ApiError, BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerLosses,
-        ConsumerTrend, ConsumerView, CopyView, DeadLetterBacklog, InfoRequest, LetterBackup, LimitUse, LostMessages,
-        PriorityGroupState, Query, QueryReply, RefusedPublishes, SequenceInfo, SourceView, StoredMessage, StreamState,
-        StreamSurvey, StreamView, StuckLetters, WaitingConsumer,
+        ConsumerTrend, ConsumerView, CopyView, DeadLetterBacklog, EarlierOrigin, InfoRequest, LetterBackup, LimitUse,
+        LostMessages, PriorityGroupState, Query, QueryReply, RefusedPublishes, SequenceInfo, SourceView, StoredMessage,
+        StreamState, StreamSurvey, StreamView, StuckLetters, WaitingConsumer,
     };
 }
 

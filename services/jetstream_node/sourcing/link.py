@@ -22,6 +22,7 @@ from services.jetstream_node.sourcing.identity import HistoryChange, describe_di
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
 from services.jetstream_node.sourcing.presence import Presence
 from services.jetstream_node.storage.worker_client import WorkerClient
+from services.jetstream_node.streams.source_validation import is_behind_mirror
 from services.jetstream_node.streams.sources import format_label
 from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.engine import commands, queries
@@ -42,7 +43,7 @@ REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 ABSENT_TIMEOUT_S: Final = sum(REQUEST_TIMEOUTS_S)
 """An origin that is absent gets one attempt in place of those, because the router reports its return."""
 ORIGINS_MAX: Final = 16
-"""How many earlier origins a source remembers."""
+"""How many earlier origins a link remembers. From format 13 on, the stream keeps them for its next leader too."""
 STALL_TIMEOUT_S: Final = 9.0
 """How late a heartbeat may be."""
 STALL_TIMEOUT_MAX_S: Final = 160.0
@@ -139,6 +140,11 @@ class Link:
         is_missing = self._error is not None and self._error.err_code == ErrorCode.STREAM_NOT_FOUND
         is_known = self.connected.is_set() or is_missing
         return not self.origin.source.consumer.name and (self._has_durable or not is_known)
+
+    @property
+    def owns_durable(self) -> bool:
+        """Whether the origin is known to keep one."""
+        return self._has_durable and self.may_own_durable
 
     def update(self, origin: OriginClient) -> bool:
         """Continue as `origin` after a stream update, or return false if that needs another consumer."""
@@ -268,7 +274,7 @@ class Link:
             with suppress(NoResponseError):
                 async with self.pacer.turn():
                     state = await self._query_state()
-                    progress = replace(state, identity=marker or state.identity or self._moved_to)
+                    progress = replace(state, identity=marker or state.identity or self._find_moved_to(state))
                     timeout_s = ABSENT_TIMEOUT_S if self._presence.is_absent else usual_s
                     consumer = await self.origin.open_consumer(progress, timeout_s=timeout_s)
                     self._count_missed(progress, consumer)
@@ -280,6 +286,11 @@ class Link:
                 break
         raise NoResponseError
 
+    def _find_moved_to(self, state: SourceView) -> str:
+        """Return the origin at whose sequence this leader or an earlier one has put the source, if any."""
+        at_position = [each.identity for each in state.earlier_origins if 0 < each.seq == state.seq]
+        return self._moved_to or (at_position[0] if at_position else "")
+
     async def _change_origin(
         self, state: SourceView, left: str, consumer: OriginConsumer, *, timeout_s: float
     ) -> OriginConsumer:
@@ -290,7 +301,8 @@ class Link:
         self._left_at[left], identity = state.seq, consumer.identity
         if len(self._left_at) > ORIGINS_MAX:
             del self._left_at[next(iter(self._left_at))]
-        if seq := self._left_at.get(identity, 0):
+        left_at = {each.identity: each.seq for each in state.earlier_origins} | self._left_at
+        if seq := left_at.get(identity, 0):
             progress = replace(state, identity=identity, seq=seq, message_seq=0, message_time=0)
             consumer = await self.origin.open_consumer(progress, timeout_s=timeout_s)
         elif state.identity:
@@ -343,6 +355,7 @@ class Link:
             after_seq=consumer.after_seq,
             takes_acks=consumer.takes_acks,
             rebuilds=consumer.rebuilds,
+            is_behind_mirror=is_behind_mirror(self.origin.source, self.origin.account.streams),
         )
         await self._store.execute(self._group, attach)
         subscriptions = [Subscription(self.origin.account.number, consumer.deliver, self._group << KIND_BITS | SOURCED)]

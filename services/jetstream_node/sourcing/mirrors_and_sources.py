@@ -32,9 +32,12 @@ from services.shared.engine import queries
 from services.shared.process.batches import for_each_batch
 from services.shared.system.harms import HarmCounts
 from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
+DELETION_PAUSE_S: Final = 60.0
+"""The time between further attempts to delete a durable consumer on an origin that is away."""
 
 
 class _ConfiguredConsumers:
@@ -198,15 +201,23 @@ def _group_by_label(links: Iterable[Link]) -> dict[str, list[Link]]:
 
 
 async def _delete_consumer(link: Link, *, configured: _ConfiguredConsumers, log: Logger) -> None:
-    origin, reason = link.origin, ""
-    for timeout_s in REQUEST_TIMEOUTS_S:
+    """Delete a link's consumer. If the origin is known to keep one, go on for as long as the origin is away."""
+    origin = link.origin
+    for attempt in itertools.count(1):
+        is_late = attempt >= len(REQUEST_TIMEOUTS_S)
+        timeout_s = REQUEST_TIMEOUTS_S[-1 if is_late else attempt - 1]
         async with link.pacer.turn():
             if origin.consumer_name in configured:
                 return
-            deadline = trio.current_time() + timeout_s
+            deadline = trio.current_time() + (DELETION_PAUSE_S if is_late else timeout_s)
             try:
                 return await origin.delete_consumer(timeout_s=timeout_s)
-            except Exception as error:
-                reason = as_api_error(error, log, "a mirror or source").description
+            except Exception as failure:
+                error = as_api_error(failure, log, "a mirror or source")
+        if is_late:
+            will_retry = link.owns_durable and error.err_code in (ErrorCode.UNAVAILABLE, ErrorCode.STREAM_OFFLINE)
+            remedy = "trying again until this node stops" if will_retry else "delete it on the origin"
+            link.warn(f"cannot delete the consumer {origin.consumer_name}, {remedy}: {error.description!r}")
+            if not will_retry:
+                return
         await trio.sleep_until(deadline)
-    link.warn(f"cannot delete the consumer {origin.consumer_name}, delete it on the origin: {reason!r}")

@@ -127,7 +127,9 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace, report:
             print(
                 f"  {counted(len(lost.msgs), 'message was', 'messages were')} declared lost, from sequence {lost.msgs[0]}"
             )
-        if arguments.command == "export":
+        if arguments.command == "export" and store.is_being_rebuilt():
+            print("  not exported: this mirror was being rebuilt, and has only a part of its origin's bucket")
+        elif arguments.command == "export":
             _export(store, replica, arguments.target)
         elif arguments.command == "verify":
             print(f"  read {sum(map(len, _read(store)))} bytes")
@@ -165,7 +167,9 @@ def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
     directory = target / _file_name(owner) / _file_name(info.config.name)
     directory.mkdir(parents=True, mode=0o700)
     with (directory / "stream.tar.s2").open("wb") as archive:
-        head = encode_archive_head(info.state, encode_saved_consumers(store.consumers()), store.capture())
+        # A quarantined replica may have other messages than its history says.
+        captured = store.capture(with_history=not replica.is_quarantined)
+        head = encode_archive_head(info.state, encode_saved_consumers(store.consumers()), captured)
         archive.write(compressor.compress(head))
         archive.writelines(map(compressor.compress, _read(store)))
         archive.write(compressor.compress(END))

@@ -124,9 +124,14 @@ class StoreReader:
         """Return the consumers of the open replica."""
         return self._query(queries.ConsumerStates())
 
-    def capture(self) -> queries.CapturedStream:
-        """Return the open replica without its messages and consumers, and without its history, as it may have diverged."""
-        return replace(self._query(queries.Capture(id=1, with_consumers=True)), history=b"")
+    def is_being_rebuilt(self) -> bool:
+        """Return whether the open replica is a mirror with only a part of its bucket, which cannot be captured."""
+        return any(source.is_rebuilding for source in self._query(queries.Sources()))
+
+    def capture(self, *, with_history: bool) -> queries.CapturedStream:
+        """Return the open replica without its messages and consumers."""
+        captured = self._query(queries.Capture(id=1, with_consumers=True))
+        return captured if with_history else replace(captured, history=b"")
 
     def _query(self, query: queries.Query[T]) -> T:
         return cast("T", self._store.query(query))

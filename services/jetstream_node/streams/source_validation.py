@@ -74,6 +74,18 @@ def check_no_cycle(config: StreamConfig, streams: Mapping[str, Stream]) -> None:
         raise invalid_stream("detected cycle")
 
 
+def is_behind_mirror(source: StreamSource, streams: Mapping[str, Stream]) -> bool:
+    """Return whether the origin is among the account's `streams`, and mirrors one that `check_no_cycle` cannot see."""
+    mirrors = set[str]()
+    while not source.is_external and source.name in streams and source.name not in mirrors:
+        mirror = streams[source.name].config.mirror
+        if mirror is None:
+            return False
+        mirrors.add(source.name)
+        source = mirror
+    return bool(mirrors)
+
+
 def resolve_origins(config: StreamConfig, streams: Mapping[str, Stream], *, pedantic: bool) -> StreamConfig:
     """Check against the account's other `streams`, inherit `mirror_direct` and return the stored form."""
     _check_against_streams(config, streams)

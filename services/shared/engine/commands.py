@@ -155,3 +155,5 @@ class AttachSource(Command[None], frozen=True):
     """The consumer has the `flow_control` ack policy."""
     rebuilds: int
     """The `rebuilds` of the view from which the consumer's start was taken."""
+    is_behind_mirror: bool
+    """The origin is a mirror that brings messages from another account or domain, so a source counts a hop for them."""

@@ -235,6 +235,13 @@ class ConsumerView(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The oldest ones. Only a list of consumers and a survey have them."""
 
 
+class EarlierOrigin(Struct, frozen=True):
+    """The last sequence that a source has copied from a stream before another one took its name."""
+
+    identity: str
+    seq: int
+
+
 Result_co = TypeVar("Result_co", covariant=True)
 
 
@@ -360,6 +367,8 @@ class SourceView(Struct, frozen=True):
     """How often such a mirror has started over, because its origin's history had changed."""
     is_rebuilding: bool
     """It has only a part of the bucket since then."""
+    earlier_origins: list[EarlierOrigin]
+    """The other streams that a source has copied under its origin's name, oldest first. Empty before format 13."""
 
 
 class Sources(Query[list[SourceView]], frozen=True):

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from services.shared.backup.archive import HISTORY_FORMAT_MIN
 from services.shared.backup.requests import BackupAccounts
 from services.shared.client.client import connect
 from services.shared.client.errors import CommandError
@@ -21,6 +22,7 @@ from services.shared.wire.text_files import decode_text
 from services.shared.wire.untrusted_json import decode_json
 from services.tools.command import lock_state_file, progress, run_command
 from services.tools.migrate import run
+from services.tools.migrate.history import can_export
 from services.tools.migrate.journal import load_journal
 from services.tools.migrate.migration import Migration
 from services.tools.migrate.origins import ASSUMPTION_FLAG
@@ -154,8 +156,10 @@ async def _run(options: argparse.Namespace) -> run.Outcome:
                 ways[account] = WayBack(original=old, natsfleet=new, settings=settings)
             else:
                 journal = load_journal(state, source=str(old.client.servers), target=str(new.client.servers))
-                check_release((await new.read(BackupAccounts, "ACCOUNT.BACKUP")).staging_format)
-                migrations[account] = Migration(old, new, journal, settings)
+                staging_format = (await new.read(BackupAccounts, "ACCOUNT.BACKUP")).staging_format
+                check_release(staging_format)
+                with_history = staging_format >= HISTORY_FORMAT_MIN and not options.abort and await can_export(old)
+                migrations[account] = Migration(old, new, journal, settings, with_history=with_history)
         if options.back:
             return await run.go_back(
                 ways,

@@ -17,6 +17,7 @@ from services.shared.wire.plurals import counted
 from services.shared.wire.quote import quote
 from services.tools.command import progress
 from services.tools.migrate import freeze
+from services.tools.migrate.history import copy_history
 from services.tools.migrate.journal import Journal, StreamRecord
 from services.tools.migrate.mqtt_queues import check_mqtt_queues
 from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
@@ -44,7 +45,10 @@ def _warn_about_settings(name: str, record: StreamRecord) -> None:
 class Migration:
     """Moves the streams of one account. It is a `cutover.Move`."""
 
-    def __init__(self, source: JetStream, target: JetStream, journal: Journal, settings: Settings) -> None:
+    def __init__(
+        self, source: JetStream, target: JetStream, journal: Journal, settings: Settings, *, with_history: bool
+    ) -> None:
+        self._with_history = with_history
         self.source = source
         self._target = target
         self._journal = journal
@@ -262,6 +266,8 @@ class Migration:
         consumers = await source.consumers(name)
         states = await fetch_consumer_states(source, await source.stream(name), consumers)
         record.at_cutover = await self._settle(name)
+        if self._with_history:
+            await copy_history(source, target, name, loaded=record.at_cutover)
         if (
             0 < record.config["max_bytes"] < (size := (await target.stream(name)).state.bytes)
             and record.config["storage"] == "memory"

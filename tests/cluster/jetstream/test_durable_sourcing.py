@@ -103,3 +103,18 @@ async def test_cycle_across_domains_ends() -> None:
 
             await eventually(has_read_all_of_b, within_s=30)
             assert [(await hub.state("A"))["messages"], (await leaf.state("B"))["messages"]] == [copies, copies]
+
+
+async def test_cycle_that_crosses_domains_only_through_mirrors_ends() -> None:
+    async with two_sites((ServerKind.NATSFLEET, ServerKind.NATSFLEET)) as (hub, leaf):
+        await wait_for_api(leaf, "$JS.HUB.API")
+        await wait_for_api(hub, "$JS.LEAF.API")
+        await hub.create_stream("A")
+        await leaf.api("STREAM.CREATE.OF_A", name="OF_A", mirror={"name": "A", "external": {"api": "$JS.HUB.API"}})
+        await leaf.create_stream("B", sources=[{"name": "OF_A"}])
+        await hub.api("STREAM.CREATE.OF_B", name="OF_B", mirror={"name": "B", "external": {"api": "$JS.LEAF.API"}})
+        await hub.api("STREAM.UPDATE.A", name="A", subjects=["A.>"], sources=[{"name": "OF_B"}])
+        for copies in (5, 10):
+            await hub.publish("A.a")
+            await hub.wait_for_messages("OF_B", copies, within_s=15)
+            assert [(await hub.state("A"))["messages"], (await leaf.state("B"))["messages"]] == [copies, copies]

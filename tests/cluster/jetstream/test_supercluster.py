@@ -157,3 +157,34 @@ async def test_guests_outlive_the_home_cluster(fleet):
     await eventually(has_rejoined, within_s=WAIT_S)
     assert await sites.publish(home, second, "2") == 2
     assert "Bootstrapping" not in fleet[home].log_text()
+
+
+async def test_mirror_of_a_bucket_converges_across_a_gateway(fleet):
+    sites = Supercluster(fleet, A=2, B=2)
+    sites.start("A", "B")
+    await sites.wait_for_group("A", "B")
+
+    async def expect_keys(*keys):
+        async def is_equal():
+            info = await sites.api("b1", "STREAM.INFO.KV_b", subjects_filter=">")
+            return "state" in info and set(info["state"].get("subjects", ())) == {f"KV_a.{key}" for key in keys}
+
+        await eventually(is_equal, within_s=WAIT_S)
+
+    async def create_origin(*keys):
+        origin = {"subjects": ["KV_a.>"], "max_msgs_per_subject": 1, "placement": {"cluster": "A"}}
+        assert (await sites.api("a1", "STREAM.CREATE.KV_a", name="KV_a", **origin))["cluster"]["name"] == "A"
+        for key in keys:
+            await sites.publish("a1", f"KV_a.{key}", key)
+
+    await create_origin("one", "two", "three")
+    mirror = await sites.api(
+        "b1", "STREAM.CREATE.KV_b", name="KV_b", mirror={"name": "KV_a"}, placement={"cluster": "B"}
+    )
+    assert mirror["cluster"]["name"] == "B"
+    await expect_keys("one", "two", "three")
+    await sites.api("a1", "STREAM.PURGE.KV_a", filter="KV_a.two")
+    await expect_keys("one", "three")
+    await sites.api("a1", "STREAM.DELETE.KV_a")
+    await create_origin("new")
+    await expect_keys("new")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -218,6 +219,47 @@ async def test_two_sites_that_take_turns_under_one_name_are_each_copied_once(fle
                 await hub.wait_for_messages("ALL", total)
             fleet.kill("shop")
         assert (await hub.api("STREAM.INFO.ALL"))["state"]["messages"] == 9
+
+
+async def test_sites_that_take_turns_are_each_copied_once_although_the_hub_restarts(fleet: Deployment) -> None:
+    """In the third turn the site has nothing new, so the hub restarts at a position that no copied message names."""
+    (port,) = free_ports(1)
+    fleet.start("hub", hub_config := fleet.jetstream("hub", "domain: hub") + listener(port))
+    for store in ("first", "second"):
+        await fill_store(fleet, store)
+    async with jetstream_client(fleet["hub"]) as hub:
+        await hub.create_stream("ALL", sources=[SOURCE])
+    for turn, (store, new, total) in enumerate([("first", 3, 4), ("second", 0, 5), ("first", 0, 5), ("second", 1, 6)]):
+        fleet.start("shop", site_config(fleet, port, store=store))
+        async with jetstream_client(fleet["shop"]) as shop, jetstream_client(fleet["hub"]) as hub:
+            for _ in range(new):
+                await shop.publish("EVENTS.a")
+            if turn >= 2:
+                await eventually(lambda: "two origins" in fleet["hub"].log_text(), within_s=20)
+            await hub.wait_for_messages("ALL", total)
+        fleet.kill("shop")
+        fleet.kill("hub")
+        fleet.start("hub", hub_config)
+
+
+async def test_site_that_returns_to_its_name_without_its_tail_has_its_new_messages_copied(fleet: Deployment) -> None:
+    (port,) = free_ports(1)
+    fleet.start("hub", fleet.jetstream("hub", "domain: hub") + listener(port))
+    for store in ("first", "second"):
+        await fill_store(fleet, store)
+    shutil.copytree(fleet.folder / "first", fleet.folder / "backup")
+    async with jetstream_client(fleet["hub"]) as hub:
+        await hub.create_stream("ALL", sources=[SOURCE])
+        for store, new, total in (("first", 3, 4), ("second", 0, 5), ("first", 2, 7)):
+            if store == "second":
+                shutil.rmtree(fleet.folder / "first")
+                (fleet.folder / "backup").rename(fleet.folder / "first")
+            fleet.start("shop", site_config(fleet, port, store=store))
+            async with jetstream_client(fleet["shop"]) as shop:
+                for _ in range(new):
+                    await shop.publish("EVENTS.a")
+                await hub.wait_for_messages("ALL", total, within_s=15)
+            fleet.kill("shop")
 
 
 async def test_source_keeps_its_position_when_its_deliver_prefix_changes(fleet: Deployment) -> None:

@@ -114,6 +114,8 @@ pub struct AttachSource {
     pub takes_acks: bool,
     /// The `rebuilds` of the view from which the consumer's start was taken.
     pub rebuilds: u64,
+    /// The origin is a mirror that brings messages from another account or domain, so a source counts a hop for them.
+    pub is_behind_mirror: bool,
 }
 
 /// Stream sequences from `first` to `last`, inclusive.

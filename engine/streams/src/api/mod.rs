@@ -40,8 +40,8 @@ pub(crate) use notes::NoteKind;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
     BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView, CopyView,
-    DeadLetterBacklog, InfoRequest, LetterBackup, LostMessages, PriorityGroupState, Query, QueryReply, SequenceInfo,
-    SourceView, StoredMessage, StreamState, StreamView,
+    DeadLetterBacklog, EarlierOrigin, InfoRequest, LetterBackup, LostMessages, PriorityGroupState, Query, QueryReply,
+    SequenceInfo, SourceView, StoredMessage, StreamState, StreamView,
 };
 
 /// Highest supported `Nats-Required-Api-Level`.

@@ -386,4 +386,13 @@ pub struct SourceView {
     pub rebuilds: u64,
     /// It has only a part of the bucket since then.
     pub is_rebuilding: bool,
+    /// The other streams that a source has copied under its origin's name, oldest first. Empty before format 13.
+    pub earlier_origins: Vec<EarlierOrigin>,
+}
+
+/// The last sequence that a source has copied from a stream before another one took its name.
+#[derive(Debug, Serialize)]
+pub struct EarlierOrigin {
+    pub identity: String,
+    pub seq: u64,
 }

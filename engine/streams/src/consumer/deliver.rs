@@ -3,6 +3,7 @@
 use super::ack::{push_subject, Delivery};
 use super::key_search::NoMessage;
 use super::priority_groups::random_id;
+use super::pull::PullRequest;
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
@@ -43,7 +44,8 @@ impl Consumer {
         if ctx.is_withheld {
             return false;
         }
-        let has_more = self.make_room_in_copy(ctx)
+        let has_more = self.report_erasures(ctx)
+            || self.make_room_in_copy(ctx)
             || self.deliver_pass(ctx)
             || self.report_removals(ctx)
             || self.deliver_markers(ctx);
@@ -113,7 +115,9 @@ impl Consumer {
                 if !std::mem::replace(&mut self.leader.has_scanned, true) {
                     self.leader.scanned_to = ctx.store.totals().last_seq;
                 }
-                self.finish_no_wait_requests(ctx);
+                if self.leader.markers.is_empty() {
+                    self.finish_no_wait_requests(ctx);
+                }
                 return false;
             }
         };
@@ -273,7 +277,7 @@ impl Consumer {
         }
         let uses_pin = self.config.priority_policy == PriorityPolicy::PinnedClient;
         let is_new_pin = uses_pin && self.pin(&mut request, seq, ctx);
-        let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);
+        let has_max_bytes = request.bytes_left > 0;
         let prefix_bytes = self.ack_prefixes.select(&request.inbox, ctx.setup).len();
         let size = if has_max_bytes { self.delivery_size(seq, is_redelivery, prefix_bytes, ctx.store) } else { Ok(0) };
         let Ok(size) = size.map(|size| size as i64) else {
@@ -282,9 +286,7 @@ impl Consumer {
             return false;
         };
         if has_max_bytes && size > request.bytes_left {
-            let status = "409 Message Size Exceeds MaxBytes";
-            self.leader.activity.on_pull_refused(status, ctx.now_ns);
-            status::send(ctx.out, account, &request.inbox, status, Some(request.remaining()));
+            self.refuse_size(&request, ctx);
             if is_new_pin {
                 self.leader.pin = None; // the client never learned the ID
             }
@@ -295,6 +297,26 @@ impl Consumer {
             self.leader.waiting.list.insert(at, request);
             return true;
         }
+        self.count_pulled(request, size, ctx);
+        true
+    }
+
+    /// Ends a request whose `max_bytes` has no room for the next message.
+    pub(super) fn refuse_size<B: BlockStorage>(&mut self, request: &PullRequest, ctx: &mut ConsumerContext<'_, B>) {
+        let status = "409 Message Size Exceeds MaxBytes";
+        self.leader.activity.on_pull_refused(status, ctx.now_ns);
+        status::send(ctx.out, ctx.setup.account, &request.inbox, status, Some(request.remaining()));
+    }
+
+    /// Counts a delivery against its request, and queues the rest of that. `size` is 0 without `max_bytes`.
+    #[inline]
+    pub(super) fn count_pulled<B: BlockStorage>(
+        &mut self,
+        mut request: PullRequest,
+        size: i64,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);
         self.leader.active_ns = ctx.now_ns;
         request.messages_left = request.messages_left.saturating_sub(1);
         request.bytes_left -= size;
@@ -307,7 +329,6 @@ impl Consumer {
         } else if request.bytes_left > 0 {
             status::send(ctx.out, account, &request.inbox, "409 Batch Completed", Some(request.remaining()));
         }
-        true
     }
 
     /// Delivers to the consumer's deliver subject.

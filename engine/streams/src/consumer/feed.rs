@@ -2,7 +2,7 @@
 //! See `docs/design/copies.md`.
 
 use super::pull::NEVER;
-use super::removal_scan::RemovalScan;
+use super::removal_scan::{RemovalScan, Scope};
 use super::{Consumer, ConsumerContext, Consumers};
 use crate::api::{AckPolicy, Address, ConsumerConfig};
 use crate::encoding::headers::find_header;
@@ -55,6 +55,9 @@ struct Reports {
     due_ns: i64,
     is_due: bool,
     scan: Option<RemovalScan>,
+    /// Up to this count, the copy has been told of every secure delete.
+    erased: u64,
+    erasure_scan: Option<RemovalScan>,
     /// The next report does not wait until the consumer has caught up.
     is_copy_full: bool,
     /// A report has told the copy that it is current.
@@ -143,6 +146,8 @@ impl Consumer {
             due_ns: NEVER,
             is_due: true,
             scan: None,
+            erased: reported,
+            erasure_scan: None,
             is_copy_full: !is_inherited && self.config.metadata.get(FULL_KEY).is_some(),
             has_caught_up: false,
         })
@@ -154,6 +159,31 @@ impl Consumer {
         let is_full = find_header(response.headers, FULL_HEADER).is_some();
         reports.is_copy_full |= is_full;
         is_full
+    }
+
+    /// Does one step of telling the copy about secure deletes. Returns true if deliveries must wait for further steps.
+    ///
+    /// A later message could replace the deleted one at the copy, which can overwrite only what it still has.
+    #[inline]
+    pub(super) fn report_erasures<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
+        let feed = self.leader.feed.as_mut().filter(|_| self.leader.push.bound);
+        let Some(reports) = feed.and_then(|feed| feed.reports.as_mut()) else { return false };
+        let after = reports.erased;
+        if reports.erasure_scan.is_none() && ctx.history.has_erased_after(after) {
+            reports.erasure_scan =
+                Some(RemovalScan::begin((Scope::Erasures, after), &self.config, ctx.history, ctx.store));
+        }
+        let Some(scan) = &mut reports.erasure_scan else { return false };
+        let Ok((seqs, is_last)) = scan.advance(ctx.history, ctx.store, ctx.step) else { return true };
+        let until = scan.until();
+        if is_last {
+            (reports.erased, reports.erasure_scan) = (until, None);
+        }
+        if !seqs.is_empty() {
+            let notice = RemovalNotice { after, until, is_last: false, is_current: false, erases: true, seqs };
+            self.send_notice(&Notice::Removals(notice), ctx);
+        }
+        true
     }
 
     /// Does one step of a report to a copy that needs the space. Returns true if deliveries must wait for further steps.
@@ -188,13 +218,15 @@ impl Consumer {
         let Some(reports) = self.leader.feed.as_mut().and_then(|feed| feed.reports.as_mut()) else { return false };
         if reports.scan.is_none() && std::mem::take(&mut reports.is_due) {
             reports.due_ns = NEVER;
-            reports.scan = Some(RemovalScan::begin(reports.covered, &self.config, ctx.history, ctx.store));
+            reports.scan =
+                Some(RemovalScan::begin((Scope::All, reports.covered), &self.config, ctx.history, ctx.store));
         }
         let Some(scan) = &mut reports.scan else { return false };
         let Ok((seqs, is_last)) = scan.advance(ctx.history, ctx.store, ctx.step) else { return true };
-        let notice = RemovalNotice { after: reports.reported, until: scan.until(), is_last, is_current, seqs };
+        let (after, until) = (reports.reported, scan.until());
+        let notice = RemovalNotice { after, until, is_last, is_current, erases: false, seqs };
         if is_last {
-            (reports.reported, reports.covered, reports.scan) = (notice.until, notice.until, None);
+            (reports.reported, reports.covered, reports.scan) = (until, until, None);
             reports.has_caught_up |= is_current;
         }
         let has_more = !is_last || reports.is_due;
@@ -223,7 +255,7 @@ impl Consumer {
         consumer_seq
     }
 
-    /// Returns whether a push consumer could deliver, and has no message left.
+    /// Returns whether the consumer could deliver, and has no message left.
     pub(super) fn is_caught_up<B: BlockStorage>(&mut self, ctx: &ConsumerContext<'_, B>) -> bool {
         !self.is_paused(ctx.now_ns)
             && self.has_receiver(ctx.now_ns)

@@ -123,7 +123,8 @@ impl Consumer {
         }
         if request.no_wait && !self.leader.is_expiring && !self.is_counting(ctx.store, ctx.step) {
             let requested = self.leader.waiting.messages_requested();
-            let available = self.count_redeliveries(requested.max(1), ctx.store) + self.num_pending(ctx.store);
+            let stored = self.count_redeliveries(requested.max(1), ctx.store) + self.num_pending(ctx.store);
+            let available = stored + self.leader.markers.len() as u64;
             if available == 0 && request.expires_ns == NEVER {
                 return status::send(ctx.out, account, inbox, "404 No Messages", None);
             }
@@ -187,9 +188,10 @@ impl Consumer {
         {
             self.release_key(ack.seq);
         }
+        let is_for_lost_message = self.is_for_lost_message(ack, ctx.store);
         match kind {
-            AckKind::Next(body) if self.is_for_lost_message(ack) => self.handle_pull(body, message, ctx),
-            kind if kind != AckKind::Requeue && self.is_for_lost_message(ack) => confirm_ack(message.reply, ctx),
+            AckKind::Next(body) if is_for_lost_message => self.handle_pull(body, message, ctx),
+            kind if kind != AckKind::Requeue && is_for_lost_message => confirm_ack(message.reply, ctx),
             AckKind::Ack => {
                 self.sample(ack, ctx);
                 self.accept_ack(ack, message.reply, ctx);
@@ -213,13 +215,20 @@ impl Consumer {
 
     /// Returns whether the ack is for a message that the stream has lost, and whose sequence a later one has taken.
     #[inline]
-    fn is_for_lost_message(&self, ack: &AckSubject<'_>) -> bool {
+    fn is_for_lost_message(&self, ack: &AckSubject<'_>, store: &mut Store<impl BlockStorage>) -> bool {
         let pending = &self.position.pending;
         let covered = pending.get(ack.seq).or_else(|| match self.config.ack_policy {
             AckPolicy::All => pending.last_before(ack.seq),
             _ => None,
         });
-        covered.is_some_and(|entry| (1..entry.time_ns).contains(&ack.time_ns))
+        let seq = match covered {
+            Some(entry) if entry.time_ns != 0 => return (1..entry.time_ns).contains(&ack.time_ns),
+            Some(entry) => entry.seq,
+            None if self.position.exhausted.contains(&ack.seq) => ack.seq,
+            None => return false,
+        };
+        // Only the leader that has made a delivery notes its message's timestamp.
+        ack.time_ns > 0 && store.time_of(seq).ok().flatten().is_some_and(|time_ns| ack.time_ns < time_ns)
     }
 
     /// Queues all pending messages for redelivery in stream order, for an MQTT session that may have missed some.

@@ -68,7 +68,7 @@ pub(crate) use registry::Consumers;
 pub(crate) use start::{skips_old_revisions, InitialSearch};
 pub(crate) use state::StateDraft;
 pub(crate) use status::Ending;
-pub(crate) use vanished::Marker;
+pub(crate) use vanished::{is_deletion, is_key};
 
 use crate::api::{Effects, StreamContext, StreamSetup, WallClock};
 use crate::encoding::binary::{push_string, Reader};
@@ -133,7 +133,9 @@ struct LeaderState {
     /// Followers and checkpoints have these too, so that a listing stays complete through a change of leader.
     replaced: listing::Replaced,
     /// For a watcher of a mirror: the subjects that the origin has removed. Followers note them too.
-    markers: VecDeque<Arc<Marker>>,
+    markers: VecDeque<Arc<[u8]>>,
+    /// The places in the mirror's list of vanished keys that a resumed watcher has yet to be told of.
+    missed: Option<std::ops::Range<u64>>,
     /// For the consumer of a natsfleet mirror or source.
     feed: Option<Box<feed::Feed>>,
     /// Sequences to redeliver before any new message.
@@ -474,7 +476,7 @@ impl Consumer {
         let (committed, gap_end) = (self.position.committed.stream, self.pass_over_gap());
         while let Some(DeliveryRun { seq, consumer_seq, length }) = DeliveryRun::read(rest) {
             if !ctx.is_leader && seq <= committed {
-                self.leader.markers = VecDeque::new(); // the leader has begun to send them
+                self.leader.markers.pop_front(); // the leader has sent it, or has skipped it for a later one
             }
             for offset in 0..u64::from(length) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));

@@ -2,8 +2,25 @@
 
 use super::build_filter;
 use crate::api::ConsumerConfig;
-use crate::history::{History, REMOVED_RANGES_MAX};
+use crate::history::{History, Journal, REMOVED_RANGES_MAX};
 use crate::store::{BlockStorage, Filter, SeqSet, Step, Store, Unfinished, UNKNOWN_SUBJECT};
+
+/// Which removals a search is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// The secure deletes. Without their journal, every removal counts as one.
+    Erasures,
+}
+
+impl Scope {
+    fn journal_in(self, history: &History) -> Option<&Journal> {
+        match self {
+            Self::All => history.journal(),
+            Self::Erasures => history.erasures(),
+        }
+    }
+}
 
 /// Where the search continues.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +33,7 @@ enum Place {
 /// The search for the content of one report.
 #[derive(Debug)]
 pub(super) struct RemovalScan {
+    scope: Scope,
     filter: Filter,
     place: Place,
     /// The history's count of removals, and its last sequence, at the start.
@@ -29,15 +47,18 @@ pub(super) struct RemovalScan {
 impl RemovalScan {
     /// Begins the search for the removals after the count `after`.
     pub(super) fn begin(
-        after: u64,
+        (scope, after): (Scope, u64),
         config: &ConsumerConfig,
         history: &History,
         store: &Store<impl BlockStorage>,
     ) -> Self {
         let (totals, mut found) = (store.totals(), SeqSet::default());
-        found.insert_range(1..=totals.first_seq - 1);
-        let in_journal = history.journal().and_then(|journal| journal.find_after(after));
+        if scope == Scope::All {
+            found.insert_range(1..=totals.first_seq - 1);
+        }
+        let in_journal = scope.journal_in(history).and_then(|journal| journal.find_after(after));
         Self {
+            scope,
             filter: build_filter(config),
             place: in_journal.map_or(Place::InStream(1), Place::InJournal),
             until: history.lineage().end.removals,
@@ -73,7 +94,7 @@ impl RemovalScan {
 
     /// Looks at one removal. Returns true at the end.
     fn read_journal(&mut self, place: u64, history: &History, store: &Store<impl BlockStorage>) -> bool {
-        let Some(mut removals) = history.journal().and_then(|journal| journal.iter_from(place)) else {
+        let Some(mut removals) = self.scope.journal_in(history).and_then(|journal| journal.iter_from(place)) else {
             self.place = Place::InStream(1);
             return false;
         };

@@ -1,15 +1,10 @@
-//! The latest removals of a bucket, from which a mirror learns what it has missed.
-//!
-//! Its size follows that of the bucket. A mirror that it no longer reaches back to has missed so many changes that a list
-//! of all the bucket's sequences costs about as much as they do.
+//! A bounded list of a bucket's latest removals, from which a mirror or a watcher learns what it has missed.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::encoding::binary::{push_varint, read_varint, Reader, Writer};
 
-/// Within these bounds, the journal takes one byte for each message of its bucket.
-const BYTES_MIN: u64 = 4 << 10;
-const BYTES_MAX: u64 = 2 << 20;
 /// What a removal counts besides its subject.
 const REMOVAL_BYTES: u64 = 16;
 
@@ -36,10 +31,10 @@ impl Journal {
         Self { removals: VecDeque::new(), bytes: 0, complete_after: count, first_place: 0 }
     }
 
-    /// Adds a removal from a bucket that has so many `messages` left.
-    pub(super) fn push(&mut self, count: u64, seq: u64, subject: &[u8], messages: u64) {
+    /// Adds a removal, and drops the oldest ones beyond `bytes_max`.
+    pub(super) fn push(&mut self, count: u64, seq: u64, subject: &[u8], bytes_max: u64) {
         self.append(Removal { count, seq, subject: subject.into() });
-        while self.bytes > messages.clamp(BYTES_MIN, BYTES_MAX) {
+        while self.bytes > bytes_max {
             let Some(oldest) = self.removals.pop_front() else { break };
             self.bytes -= REMOVAL_BYTES + oldest.subject.len() as u64;
             self.complete_after = oldest.count;
@@ -56,6 +51,15 @@ impl Journal {
     pub(crate) fn find_after(&self, count: u64) -> Option<u64> {
         let index = self.removals.partition_point(|removal| removal.count <= count);
         (count >= self.complete_after).then_some(self.first_place + index as u64)
+    }
+
+    /// Returns a count above which there has been no removal.
+    pub(super) fn last_count(&self) -> u64 {
+        self.removals.back().map_or(self.complete_after, |removal| removal.count)
+    }
+
+    pub(crate) fn places(&self) -> Range<u64> {
+        self.first_place..self.first_place + self.removals.len() as u64
     }
 
     /// Iterates from a place on. Returns `None` if that has been dropped.

@@ -20,6 +20,21 @@ use crate::entry::{push_record, EntryBuilder, RecordKind};
 const EPOCH: u8 = 1;
 const RESTORED: u8 = 2;
 
+/// Within these bounds, the journal of all removals takes one byte for each message of its bucket. A mirror that it no longer
+/// reaches back to has missed so many changes that a list of all the bucket's sequences costs about as much as they do.
+const JOURNAL_BYTES_MIN: u64 = 4 << 10;
+const JOURNAL_BYTES_MAX: u64 = 2 << 20;
+const ERASURES_BYTES_MAX: u64 = 1 << 20;
+const VANISHED_BYTES_MAX: u64 = 1 << 20;
+
+/// What a bucket records for its mirrors.
+#[derive(Debug)]
+struct Journals {
+    removals: Journal,
+    /// The secure deletes among them, which are kept for longer.
+    erasures: Journal,
+}
+
 /// Returns whether a stream of this name is a key-value bucket or an object store.
 pub(crate) fn is_bucket(stream: &str) -> bool {
     stream.starts_with("KV_") || stream.starts_with("OBJ_")
@@ -32,8 +47,10 @@ pub(crate) struct History {
     lineage: Lineage,
     /// The ID in the last `EPOCH` record, or 0.
     leader_id: u64,
-    /// It exists once a mirror has asked for the removals.
-    journal: Option<Box<Journal>>,
+    /// They exist once a mirror has asked for the removals.
+    journals: Option<Box<Journals>>,
+    /// In a mirror: the keys and objects that have lost their last message, also before a rebuild.
+    vanished: Option<Box<Journal>>,
     /// The current entry has removed a message.
     has_removed: bool,
     /// The ID that this replica uses while it leads. Not replicated.
@@ -43,7 +60,8 @@ pub(crate) struct History {
 impl History {
     /// `seed` must be unique to this opening of the stream.
     pub(crate) fn new(seed: u64) -> Self {
-        Self { lineage: Lineage::default(), leader_id: 0, journal: None, has_removed: false, own_id: derive_id(seed) }
+        let own_id = derive_id(seed);
+        Self { lineage: Lineage::default(), leader_id: 0, journals: None, vanished: None, has_removed: false, own_id }
     }
 
     pub(crate) fn lineage(&self) -> &Lineage {
@@ -51,7 +69,21 @@ impl History {
     }
 
     pub(crate) fn journal(&self) -> Option<&Journal> {
-        self.journal.as_deref()
+        self.journals.as_ref().map(|journals| &journals.removals)
+    }
+
+    pub(crate) fn erasures(&self) -> Option<&Journal> {
+        self.journals.as_ref().map(|journals| &journals.erasures)
+    }
+
+    /// Returns whether an entry after this count of removals may have made a secure delete.
+    #[inline]
+    pub(crate) fn has_erased_after(&self, count: u64) -> bool {
+        self.erasures().is_some_and(|erasures| erasures.last_count().min(self.lineage.end.removals) > count)
+    }
+
+    pub(crate) fn vanished(&self) -> Option<&Journal> {
+        self.vanished.as_deref()
     }
 
     /// Call at each change of leadership.
@@ -89,7 +121,7 @@ impl History {
             }
             Some(RESTORED) => {
                 if let Some(lineage) = Lineage::read(&mut body).filter(|lineage| lineage.end.seq <= last_seq) {
-                    (self.lineage, self.journal) = (lineage, None);
+                    (self.lineage, self.journals) = (lineage, None);
                     self.lineage.begin_epoch(self.leader_id);
                 }
             }
@@ -111,17 +143,19 @@ impl History {
         let id = derive_id(self.lineage.newest_id().unwrap_or_default());
         self.lineage = Lineage::default();
         self.lineage.begin_epoch(id);
-        if self.journal.take().is_some() {
+        if self.journals.take().is_some() {
             self.begin_journal();
         }
     }
 
     /// Records the removals from now on, unless that is done already.
     pub(crate) fn begin_journal(&mut self) {
-        if self.journal.is_none() {
+        if self.journals.is_none() {
+            let erasures = Journal::starting_after(self.lineage.end.removals);
             // No copy can have been told of this count, so none takes the empty journal for a complete one.
             self.lineage.end.removals += 1;
-            self.journal = Some(Box::new(Journal::starting_after(self.lineage.end.removals)));
+            let removals = Journal::starting_after(self.lineage.end.removals);
+            self.journals = Some(Box::new(Journals { removals, erasures }));
         }
     }
 
@@ -129,16 +163,30 @@ impl History {
     /// from its sequence, so the journal omits them.
     #[inline]
     pub(crate) fn on_removed(&mut self, seq: u64, subject: &[u8], first_seq: u64, messages: u64) {
-        let Some(journal) = &mut self.journal else { return };
+        let Some(journals) = &mut self.journals else { return };
         self.has_removed = true;
         if seq > first_seq {
-            journal.push(self.lineage.end.removals + 1, seq, subject, messages);
+            let bytes_max = messages.clamp(JOURNAL_BYTES_MIN, JOURNAL_BYTES_MAX);
+            journals.removals.push(self.lineage.end.removals + 1, seq, subject, bytes_max);
         }
+    }
+
+    /// Notes that a removal is a secure delete. Call `on_removed` too.
+    pub(crate) fn on_erased(&mut self, seq: u64, subject: &[u8]) {
+        if let Some(journals) = &mut self.journals {
+            journals.erasures.push(self.lineage.end.removals + 1, seq, subject, ERASURES_BYTES_MAX);
+        }
+    }
+
+    /// Notes that a mirror follows the removal of the last message of a key or an object.
+    pub(crate) fn on_vanished(&mut self, seq: u64, subject: &[u8]) {
+        let vanished = self.vanished.get_or_insert_with(|| Box::new(Journal::starting_after(0)));
+        vanished.push(0, seq, subject, VANISHED_BYTES_MAX);
     }
 
     /// Notes the removal of some of the oldest messages.
     pub(crate) fn on_oldest_removed(&mut self) {
-        self.has_removed |= self.journal.is_some();
+        self.has_removed |= self.journals.is_some();
     }
 
     /// Call after each entry, and after loading a checkpoint.
@@ -151,16 +199,25 @@ impl History {
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
         self.lineage.write(out);
         Writer(out).u64(self.leader_id);
-        Writer(out).u8(self.journal.is_some().into());
-        if let Some(journal) = &self.journal {
-            journal.save(out);
+        Writer(out).u8(self.journals.is_some().into());
+        if let Some(journals) = &self.journals {
+            journals.removals.save(out);
+            journals.erasures.save(out);
+        }
+        Writer(out).u8(self.vanished.is_some().into());
+        if let Some(vanished) = &self.vanished {
+            vanished.save(out);
         }
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         (self.lineage, self.leader_id) = (Lineage::read_stored(rest)?, rest.u64()?);
         if rest.u8()? == 1 {
-            self.journal = Some(Box::new(Journal::restore(rest)?));
+            let (removals, erasures) = (Journal::restore(rest)?, Journal::restore(rest)?);
+            self.journals = Some(Box::new(Journals { removals, erasures }));
+        }
+        if rest.u8()? == 1 {
+            self.vanished = Some(Box::new(Journal::restore(rest)?));
         }
         Some(())
     }

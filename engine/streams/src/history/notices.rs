@@ -32,6 +32,8 @@ pub(crate) struct RemovalNotice {
     pub(crate) is_last: bool,
     /// The consumer has delivered every message.
     pub(crate) is_current: bool,
+    /// The messages must be overwritten. Such a notice comes ahead of its report, and is never the last.
+    pub(crate) erases: bool,
     pub(crate) seqs: SeqSet,
 }
 
@@ -91,7 +93,8 @@ impl HistoryNotice {
 impl RemovalNotice {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         let ranges = self.seqs.ranges().count() as u64;
-        for number in [self.after, self.until, self.is_last.into(), self.is_current.into(), ranges] {
+        for number in [self.after, self.until, self.is_last.into(), self.is_current.into(), self.erases.into(), ranges]
+        {
             push_varint(out, number);
         }
         let mut previous = 0;
@@ -105,6 +108,7 @@ impl RemovalNotice {
     pub(crate) fn read(rest: &mut Reader<'_>) -> Option<Self> {
         let (after, until) = (read_number(rest)?, read_number(rest)?);
         let (is_last, is_current) = (read_number(rest)? == 1, read_number(rest)? == 1);
+        let erases = read_number(rest)? == 1;
         let ranges = read_number(rest).filter(|&count| count <= REMOVED_RANGES_MAX as u64)?;
         let (mut seqs, mut previous) = (SeqSet::default(), 0);
         for _ in 0..ranges {
@@ -112,7 +116,7 @@ impl RemovalNotice {
             previous = Some(first + read_number(rest)?).filter(|&last| last <= SEQUENCE_MAX)?;
             seqs.insert_range(first..=previous);
         }
-        Some(Self { after, until, is_last, is_current, seqs })
+        Some(Self { after, until, is_last, is_current, erases, seqs })
     }
 }
 

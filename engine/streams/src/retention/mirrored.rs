@@ -1,8 +1,10 @@
 //! The two ends of a mirrored bucket: the origin records its removals, and the mirror follows them.
 
+use std::sync::Arc;
+
 use super::Contents;
 use crate::api::{Retention, StreamContext};
-use crate::consumer::Marker;
+use crate::consumer::{is_deletion, is_key};
 use crate::formats::Rule;
 use crate::history::is_bucket;
 use crate::store::{BlockStorage, SeqSet, Step, Unfinished, MESSAGE_WORK};
@@ -31,10 +33,11 @@ impl<B: BlockStorage> Contents<B> {
         }
     }
 
-    /// Removes the messages that the origin no longer has. After an error, another call continues.
+    /// Removes the messages that the origin no longer has, and overwrites them if it `erases`. After an error, another
+    /// call continues.
     pub(crate) fn follow_removals(
         &mut self,
-        seqs: &SeqSet,
+        (seqs, erases): (&SeqSet, bool),
         step: Step,
         ctx: &mut StreamContext<'_>,
     ) -> Result<(), Unfinished> {
@@ -44,24 +47,36 @@ impl<B: BlockStorage> Contents<B> {
                 self.store.check_step(step)?;
                 self.store.await_index_of(seq, step)?;
                 self.tell_watchers(seq, step)?;
-                self.delete(seq, ctx);
+                if !erases {
+                    self.delete(seq, ctx);
+                } else if self.erase(seq, ctx) {
+                    self.followed_erasures.push(seq);
+                }
                 from = seq + 1;
             }
         }
         Ok(())
     }
 
-    /// Queues a marker if the message that is about to be removed is the last one of a watched subject.
+    /// Returns the messages that `follow_removals` has erased since the last call.
+    pub(crate) fn take_followed_erasures(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.followed_erasures)
+    }
+
+    /// Tells present and returning watchers if the message that is about to be removed is the last one of a key.
     fn tell_watchers(&mut self, seq: u64, step: Step) -> Result<(), Unfinished> {
         let subject = self.store.subject_of(seq).and_then(|id| self.store.subject(id));
-        if !subject.is_some_and(|subject| subject.count == 1 && self.consumers.is_watched(subject.name())) {
+        let Some(subject) = subject.filter(|subject| subject.count == 1 && is_key(subject.name())) else {
             return Ok(());
+        };
+        let subject: Arc<[u8]> = subject.name().into();
+        if self.consumers.is_watched(&subject) {
+            self.store.await_message(seq, step)?;
+            self.store.add_work(MESSAGE_WORK);
+            let is_deleted = self.store.message(seq).ok().flatten().as_ref().is_some_and(is_deletion);
+            self.consumers.queue_marker(&subject, seq, is_deleted);
         }
-        self.store.await_message(seq, step)?;
-        self.store.add_work(MESSAGE_WORK);
-        if let Some(marker) = self.store.message(seq).ok().flatten().as_ref().and_then(Marker::replacing) {
-            self.consumers.queue_marker(marker);
-        }
+        self.history.on_vanished(seq, &subject);
         Ok(())
     }
 
@@ -69,7 +84,9 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn start_over(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<(), Unfinished> {
         let mut all = SeqSet::default();
         all.insert_range(1..=self.store.totals().last_seq);
-        self.follow_removals(&all, step, ctx)?;
+        self.follow_removals((&all, false), step, ctx)?;
+        // The earlier history can no longer report its secure deletes, so the WAL must not keep any of it.
+        self.has_erased = true;
         self.store.start_over();
         self.expiry.restart_age_scan();
         self.recent_deliveries.clear();

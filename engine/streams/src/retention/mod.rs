@@ -44,6 +44,8 @@ pub(crate) struct Contents<B: BlockStorage> {
     loading: Loading,
     /// A message was erased since the last `take_erased`.
     has_erased: bool,
+    /// The messages that a mirror has erased in the current step, because its origin has.
+    followed_erasures: Vec<u64>,
     /// Reusable buffer for sequences that a consumer has released.
     released: Vec<u64>,
     removals: VecDeque<Removal>,
@@ -104,6 +106,7 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn new(store: Store<B>, seed: u64) -> Self {
         Self {
             has_erased: store.is_erasing(),
+            followed_erasures: Vec::new(),
             store,
             consumers: Consumers::new(seed),
             holds: Holds::default(),
@@ -325,6 +328,9 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn erase(&mut self, seq: u64, ctx: &mut StreamContext<'_>) -> bool {
         let Some(id) = self.store.erase(seq) else { return false };
         self.has_erased = true;
+        if let Some(subject) = self.store.subject(id) {
+            self.history.on_erased(seq, subject.name());
+        }
         self.notify_removed(seq, id, (DELETED, Cause::Other), ctx);
         true
     }

@@ -32,7 +32,7 @@ impl Sourcing {
         }
         let start = out.len();
         self.save(out);
-        self.save_histories(out);
+        known_history::save(&self.progress, out);
         if out.len() - start > BYTES_MAX {
             out.truncate(start);
         }

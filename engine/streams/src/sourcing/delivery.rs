@@ -2,7 +2,7 @@
 
 use crate::encoding::headers::{disable_full_rollup, find_header, find_number, push_line, push_number};
 
-/// How many external sources a message has passed since it was first sourced. Absent for 0.
+/// How often a message has entered an account or domain since it was first sourced. Absent for 0.
 const HOPS: &str = "Natsfleet-Source-Hops";
 /// Validation cannot see a cycle that leaves the account or domain, so its messages end after this many hops.
 const HOPS_MAX: u64 = 8;

@@ -113,7 +113,7 @@ impl<'a> Change<'a> {
                 Ok(false)
             }
             Self::Remove(seq, notice) => {
-                contents.follow_removals(&notice.seqs, step, ctx)?;
+                contents.follow_removals((&notice.seqs, notice.erases), step, ctx)?;
                 Ok(note_removals(progress, seq, &notice))
             }
         }

@@ -13,6 +13,7 @@ mod backlog;
 mod backups;
 mod counters;
 mod delivery;
+mod earlier_origins;
 mod known_history;
 mod origin;
 mod oversized;
@@ -34,13 +35,14 @@ use crate::api::{ApiError, AttachSource, Effects, SourceView, StreamConfig, Stre
 use crate::consumer::NEW_COPY;
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
-use crate::formats::Rule;
+use crate::formats::{Format, Rule};
 use crate::history::Notice;
 use crate::publish::Ingest;
 use crate::retention::{Contents, Loading};
 use crate::store::{BlockStorage, Step, Unfinished};
 use admission::Rejection;
 use delivery::{exceeds_hop_limit, parse_delivery_metadata};
+use earlier_origins::EarlierOrigins;
 use known_history::Change;
 use origin::parse_origins;
 use progress::SourceProgress;
@@ -65,6 +67,7 @@ pub(crate) struct Sourcing {
     sources: SourceTable,
     /// Replicated progress, by origin key.
     progress: BTreeMap<u64, SourceProgress>,
+    earlier: EarlierOrigins,
 }
 
 impl Sourcing {
@@ -78,9 +81,11 @@ impl Sourcing {
         let old = self.sources.as_slice().iter().map(|source| (source.origin.fingerprint, source.origin.key));
         let old_keys: BTreeMap<u64, u64> = old.collect();
         for origin in parse_origins(config).iter().filter(|origin| self.sources.get(origin.key).is_none()) {
-            if let Some(progress) = old_keys.get(&origin.fingerprint).and_then(|key| self.progress.get(key)) {
+            let Some(&old_key) = old_keys.get(&origin.fingerprint) else { continue };
+            if let Some(progress) = self.progress.get(&old_key) {
                 self.progress.insert(origin.key, progress.clone());
             }
+            self.earlier.carry(old_key, origin.key);
         }
     }
 
@@ -182,6 +187,9 @@ impl Sourcing {
                 .map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         };
         if seq > last_seq && matches!(outcome, Outcome::Stored | Outcome::Looped) {
+            if !origin.is_mirror && ctx.format.has(Rule::HISTORIES) {
+                self.earlier.follow(key, progress, identity);
+            }
             progress.advance(&sourced);
         }
         if let Some(subscription) = subscription {
@@ -210,7 +218,13 @@ impl Sourcing {
         };
         let is_allowed = |change: &Change<'_>| origin.converges || matches!(change, Change::Adopt(..) | Change::Forget);
         let Some(change) = Change::read(&mut body).filter(is_allowed) else { return Ok(()) };
-        let can_go_on = change.apply(self.progress.entry(origin.key).or_default(), contents, step, ctx)?;
+        let progress = self.progress.entry(origin.key).or_default();
+        // A source that was put back at its position in an origin has no identity until it copies a message.
+        let may_leave = !origin.is_mirror && (!progress.identity.is_empty() || progress.seq == 0);
+        if let (Change::Adopt(identity, _), true) = (&change, may_leave) {
+            self.earlier.follow(origin.key, progress, identity);
+        }
+        let can_go_on = change.apply(progress, contents, step, ctx)?;
         if let Some(subscription) = subscription.as_mut().filter(|_| !can_go_on) {
             subscription.report_gap(ctx.out);
         }
@@ -248,9 +262,17 @@ impl Sourcing {
     }
 
     /// Resumes a source after origin sequence `seq`.
-    pub(crate) fn resume(&mut self, source: usize, seq: u64) {
+    pub(crate) fn resume(&mut self, source: usize, seq: u64, format: Format) {
         if let Some(Source { origin, .. }) = self.sources.as_slice().get(source) {
-            self.progress.entry(origin.key).or_default().resume(seq);
+            let progress = self.progress.entry(origin.key).or_default();
+            if seq == 0 && !origin.is_mirror && format.has(Rule::HISTORIES) {
+                self.earlier.leave(origin.key, progress);
+            }
+            let may_return = progress.seq == 0 && seq > 0;
+            progress.resume(seq);
+            if may_return {
+                progress.history.lineage = self.earlier.find_lineage(origin.key, seq);
+            }
         }
     }
 
@@ -281,6 +303,7 @@ impl Sourcing {
                 removals,
                 rebuilds: progress.history.rebuilds,
                 is_rebuilding: progress.is_rebuilding(),
+                earlier_origins: self.earlier.view(origin.key),
             }
         };
         match like {
@@ -300,10 +323,13 @@ impl Sourcing {
 
     pub(crate) fn save_histories(&self, out: &mut Vec<u8>) {
         known_history::save(&self.progress, out);
+        self.earlier.save(out);
     }
 
     /// Call after `restore`.
     pub(crate) fn restore_histories(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        known_history::restore(&mut self.progress, rest)
+        known_history::restore(&mut self.progress, rest)?;
+        self.earlier = EarlierOrigins::restore(rest)?;
+        Some(())
     }
 }

@@ -207,7 +207,13 @@ impl<B: BlockStorage> Stream<B> {
                 contents.history.apply(Reader(body), last_seq);
                 contents.offer_journal(None, ctx);
             }
-            RecordKind::Origin => sourcing.apply_change(Reader(body), contents, step, ctx)?,
+            RecordKind::Origin => {
+                let progress = sourcing.apply_change(Reader(body), contents, step, ctx);
+                for seq in contents.take_followed_erasures() {
+                    self.dead_letters.outbox_mut().erase(seq, contents.consumers_mut(), ctx.is_leader);
+                }
+                progress?
+            }
             RecordKind::DeadLetter => {
                 given_up_seq(body).map_or(Ok(()), |seq| contents.store_mut().pin(seq, step))?;
                 self.dead_letters.apply(Reader(body), ingest, contents, ctx)

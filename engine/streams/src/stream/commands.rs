@@ -13,7 +13,7 @@ use crate::api::{
 };
 use crate::backup::{iter_messages, propose_entries};
 use crate::consumer::Ending;
-use crate::formats::Rule;
+use crate::formats::{Format, Rule};
 use crate::publish::propose_supplements;
 use crate::retention::{Contents, Loading, Needed};
 use crate::sourcing::Sourcing;
@@ -90,8 +90,8 @@ impl EndBatch {
         Ok(())
     }
 
-    fn apply(&self, sourcing: &mut Sourcing, contents: &Contents<impl BlockStorage>) -> LoadResult {
-        self.sources.iter().for_each(|position| sourcing.resume(position.source, position.seq));
+    fn apply(&self, sourcing: &mut Sourcing, contents: &Contents<impl BlockStorage>, format: Format) -> LoadResult {
+        self.sources.iter().for_each(|position| sourcing.resume(position.source, position.seq, format));
         let totals = contents.store().totals();
         LoadResult { last_seq: totals.last_seq, messages: totals.messages }
     }
@@ -217,7 +217,7 @@ impl<B: BlockStorage> Stream<B> {
             }
             CommandV1::EndBatch(command) => {
                 contents.set_loading(contents.loading().after_batch(), ctx.time_ns);
-                Ok(CommandReply::EndBatch(command.apply(&mut self.sourcing, contents)))
+                Ok(CommandReply::EndBatch(command.apply(&mut self.sourcing, contents, ctx.format)))
             }
         };
         if is_awaited {

@@ -7,7 +7,7 @@ use natsfleet_core::protocol::oversized::Oversized;
 
 use super::admission::Rejection;
 use super::backlog::Backlog;
-use super::delivery::{copy_headers, parse_delivery_metadata, DeliveryMetadata};
+use super::delivery::{copy_headers, exceeds_hop_limit, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
 use super::untrusted::{check_delivery, is_flow_control_subject};
@@ -149,8 +149,13 @@ impl SourceSubscription {
             &mut self.headers,
             substitute.as_ref().map_or(message.headers, String::as_bytes),
             origin.source_header(label, seq, subject, identity).as_deref(),
-            origin.is_external_source,
+            origin.is_external_source || self.consumer.is_behind_mirror,
         );
+        // Only the leader knows what its origin is. Every replica checks the hops of an external source.
+        if self.consumer.is_behind_mirror && !origin.is_mirror && exceeds_hop_limit(&self.headers) {
+            self.received.seq = previous; // the next record must name one that is stored
+            return self.report_loop(ctx.out);
+        }
         let subject = origin.map_subject(subject, ctx.rng);
         if subject.len() > SUBJECT_BYTES_MAX {
             return self.fail(&ErrorCode::MessageTooLarge.into(), ctx.out);
@@ -229,8 +234,8 @@ impl SourceSubscription {
         if sourced.identity != self.consumer.identity.as_bytes() || sourced.seq > self.received.seq {
             return; // from the previous consumer
         }
-        if matches!(outcome, Outcome::Looped) && !std::mem::replace(&mut self.has_looped, true) {
-            ctx.out.events.push(Notification { source: self.consumer.link, ..NotificationKind::SourceLooped.bare() });
+        if matches!(outcome, Outcome::Looped) {
+            self.report_loop(ctx.out);
         }
         match outcome {
             Outcome::Stored | Outcome::Looped => {
@@ -255,6 +260,12 @@ impl SourceSubscription {
                 self.error = Some(error);
                 self.on_dropped(ctx.out);
             }
+        }
+    }
+
+    fn report_loop(&mut self, out: &mut Effects) {
+        if !std::mem::replace(&mut self.has_looped, true) {
+            out.events.push(Notification { source: self.consumer.link, ..NotificationKind::SourceLooped.bare() });
         }
     }
 

@@ -247,7 +247,10 @@ impl SourceSubscription {
         if !self.notices.converges {
             return;
         }
-        self.on_overlap_ended(out);
+        // A secure delete overtakes the deliveries, so it proves nothing about them.
+        if !notice.erases {
+            self.on_overlap_ended(out);
+        }
         // A message that waits for space must not be stored after its removal.
         if self.backlog.has_any(&notice.seqs) && !self.backlog.abandon() {
             self.report_gap(out);

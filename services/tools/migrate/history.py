@@ -1,0 +1,43 @@
+"""Carries a stream's history from one natsfleet deployment to another, so that its mirrors and sources simply continue."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final
+
+from services.shared.backup.requests import ImportBatch
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import ApiError, JetStream
+from services.shared.net.jetstream import StreamState
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.tools.backup.export import StreamReader
+from services.tools.command import progress
+from services.tools.staging import load
+
+PROBE_TIMEOUT_S: Final = 2.0
+
+
+async def can_export(source: JetStream) -> bool:
+    """Probe for `STREAM.EXPORT` with a nonexistent stream. nats-server does not have it."""
+    if not source.has_archives:
+        return False
+    try:
+        await source.request(f"{source.prefix}STREAM.EXPORT.{secrets.token_hex(11)}", b"", timeout_s=PROBE_TIMEOUT_S)
+    except ApiError as error:
+        return error.err_code == ErrorCode.STREAM_NOT_FOUND
+    return False
+
+
+async def copy_history(source: JetStream, target: JetStream, name: str, *, loaded: StreamState) -> None:
+    """Give the history of a frozen stream to its staged copy, which has `loaded` its messages.
+
+    A stream that has changed since has a history that the copy does not hold, so the copy then begins its own.
+    """
+    try:
+        async with StreamReader(source, name).capture(consumers=False) as head:
+            is_equal = (head.state.last_seq, head.state.messages) == (loaded.last_seq, loaded.messages)
+    except CommandError as error:
+        progress(f"  warning: the history of {name} is not copied, so its sources may repeat messages: {error}")
+        return
+    if head.history and is_equal:
+        await load(target, name, ImportBatch(history=head.history))

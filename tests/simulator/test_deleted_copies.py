@@ -1,0 +1,33 @@
+"""A copy that is deleted leaves no durable consumer behind, for which its origin would keep messages."""
+
+import trio
+
+from tests.kit.eventually import eventually
+from tests.simulator.scenarios import simulated, simulated_cluster
+
+OUTAGE_S = 100
+
+
+@simulated
+async def test_consumer_is_deleted_once_its_origin_returns():
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream("JOBS", retention="interest")
+        host = (await js.api("STREAM.INFO.JOBS"))["cluster"]["leader"]
+        other = next(name for name in cluster.names if name != host)
+        async with cluster.client(other) as admin:
+            await admin.create_stream("COPY", sources=[{"name": "JOBS"}], num_replicas=3)
+            await cluster.transfer_leadership("COPY", to=other, via=other)
+
+            async def count_messages():
+                await admin.publish("JOBS.a")
+                return (await admin.state("COPY"))["messages"]
+
+            await eventually(count_messages, within_s=30, poll_s=0.5)
+            with cluster.isolate(host):
+                await eventually(lambda: admin.try_api("STREAM.DELETE.COPY", within_s=20), within_s=60)
+                await trio.sleep(OUTAGE_S)
+
+            async def has_no_consumer():
+                return (await admin.try_api("STREAM.INFO.JOBS")).get("state", {}).get("consumer_count") == 0
+
+            await eventually(has_no_consumer, within_s=OUTAGE_S, poll_s=1)
