@@ -41,7 +41,6 @@ USED_DURING_LOAD = {
     "ServiceExport.token_required": "as above",
     "OperatorOptions.trusted_keys": "part of the trusted issuers",
     "OperatorOptions.bare_keys": "as above",
-    "OperatorOptions.preloads": "become the accounts",
     "OperatorOptions.system_account": "becomes the system account",
     "OperatorOptions.resolver": "required in operator mode",
     "AccountClaims.issuer": "must be trusted",
