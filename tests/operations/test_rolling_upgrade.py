@@ -110,7 +110,8 @@ def test_j15_upgrade_and_rollback_lose_nothing_under_load(cluster, build):
     with edge_site(cluster, installed_build()), mqtt_workload(**load):
         print("longest pauses:", asyncio.run(Workload(**load).run_during(upgrade_and_roll_back)))
     groups = json.loads(get_page(8222, "/ui/data").text)["groups"]
-    assert sorted(Counter(group["leader"] for group in groups if group["stream"]).values()) == [2, 2, 3]
+    # The streams are ORDERS, EVENTS_edge, KV_settings, $EDGE_sites, $EDGE_settings, and three for MQTT.
+    assert sorted(Counter(group["leader"] for group in groups if group["stream"]).values()) == [2, 3, 3]
 
 
 def test_dry_run_and_failed_checks_change_nothing(cluster, build):
