@@ -62,16 +62,17 @@ impl Notice {
 
     #[inline]
     pub(crate) fn is_in(message: &InboundMessage<'_>) -> bool {
-        message.reply.is_empty() && matches!(message.headers, HISTORY_HEADERS | REMOVALS_HEADERS)
+        message.reply.is_empty()
+            && (has_status_of(message, HISTORY_HEADERS) || has_status_of(message, REMOVALS_HEADERS))
     }
 
     /// Returns a notice with its consumer sequence, or `None` if no stream can have sent it.
     pub(crate) fn parse(message: &InboundMessage<'_>) -> Option<(u64, Self)> {
         let rest = &mut Reader(message.payload);
         let consumer_seq = read_number(rest)?;
-        let notice = match message.headers {
-            HISTORY_HEADERS => Self::History(HistoryNotice::read(rest)?),
-            _ => Self::Removals(RemovalNotice::read(rest)?),
+        let notice = match has_status_of(message, HISTORY_HEADERS) {
+            true => Self::History(HistoryNotice::read(rest)?),
+            false => Self::Removals(RemovalNotice::read(rest)?),
         };
         Some((consumer_seq, notice))
     }
@@ -118,6 +119,12 @@ impl RemovalNotice {
         }
         Some(Self { after, until, is_last, is_current, erases, seqs })
     }
+}
+
+/// Compares only the status line, because a server on the way may add a header, such as the publisher's stamp.
+#[inline]
+fn has_status_of(message: &InboundMessage<'_>, headers: &[u8]) -> bool {
+    headers.strip_suffix(b"\r\n").is_some_and(|status_line| message.headers.starts_with(status_line))
 }
 
 fn read_number(rest: &mut Reader<'_>) -> Option<u64> {
