@@ -2,6 +2,8 @@
 
 Each has a consumer on the origin, which delivers directly to the stream worker. This package is the slow path: it
 creates the consumer, recreates it after a sequence gap or a stall, and deletes it together with the mirror or source.
+
+The modules of a link are imported lazily, because many nodes have no mirror or source.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
@@ -18,10 +20,7 @@ from services.jetstream_node.schema.config import StreamConfig, StreamSource
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import as_api_error
 from services.jetstream_node.schema.info import Origins, SourceInfo
-from services.jetstream_node.sourcing.consumer_request import format_consumer_name
 from services.jetstream_node.sourcing.identity import HistoryChange
-from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link, Pacer, describe_source
-from services.jetstream_node.sourcing.origin_client import OriginClient
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
@@ -33,6 +32,9 @@ from services.shared.process.batches import for_each_batch
 from services.shared.system.harms import HarmCounts
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+
+if TYPE_CHECKING:
+    from services.jetstream_node.sourcing.link import Link
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
@@ -51,6 +53,8 @@ class _ConfiguredConsumers:
         self._names: set[str] = set()
 
     def __contains__(self, name: str) -> bool:
+        from services.jetstream_node.sourcing.consumer_request import format_consumer_name  # Lazy import.
+
         stream = self._account.streams.get(self._stream)
         staged = self._account.replacements.get(self._stream)
         if stream is None and staged is not None and (final := staged.assignment.final_config) is not None:
@@ -104,10 +108,16 @@ class SourceLinks:
     def start(self, account: Account, stream: Stream) -> None:
         """Match the links to the configuration of a new or updated stream. Unchanged sources stay connected."""
         old_links = self._links.pop(stream.group, {}).values()
+        sources = [] if is_staged(stream.config) else list_sources(stream.config)
+        if not sources and not old_links:
+            return
+        from services.jetstream_node.sourcing.link import Link, Pacer  # Lazy import.
+        from services.jetstream_node.sourcing.origin_client import OriginClient  # Lazy import.
+
         pacer = next((old.pacer for old in old_links), None) or Pacer()
         previous = {build_key(old.origin.source): old for old in old_links}
         links, added = dict[int, Link](), list[Link]()
-        for source in [] if is_staged(stream.config) else list_sources(stream.config):
+        for source in sources:
             origin = OriginClient(self._requester, account, stream, source, domain=self._domain)
             link = previous.pop(build_key(source), None)
             if link is None or not link.update(origin):
@@ -144,6 +154,8 @@ class SourceLinks:
         sources = [] if is_staged(stream.config) else list_sources(stream.config)
         if not sources:
             return Origins()
+        from services.jetstream_node.sourcing.link import describe_source  # Lazy import.
+
         states: dict[SourceKey, queries.SourceView] = {}
         await for_each_batch(
             await self._store.query(stream.group, queries.Sources()),
@@ -202,6 +214,8 @@ def _group_by_label(links: Iterable[Link]) -> dict[str, list[Link]]:
 
 async def _delete_consumer(link: Link, *, configured: _ConfiguredConsumers, log: Logger) -> None:
     """Delete a link's consumer. If the origin is known to keep one, go on for as long as the origin is away."""
+    from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S  # Lazy import.
+
     origin = link.origin
     for attempt in itertools.count(1):
         is_late = attempt >= len(REQUEST_TIMEOUTS_S)

@@ -122,6 +122,10 @@ def test_node_without_leafnodes_loads_no_code_for_sites(modules: ModulesByProces
     assert not [name for names in modules.values() for name in names if any(part in name for part in parts)]
 
 
+def test_node_without_mirrors_or_sources_loads_no_code_for_their_links(modules: ModulesByProcess) -> None:
+    assert "services.jetstream_node.sourcing.link" not in modules["nf-jetstream"]
+
+
 def test_single_node_loads_no_code_for_server_links(modules: ModulesByProcess) -> None:
     assert not modules["nf-router"] & {
         "services.router.leafnodes.registry",
