@@ -68,6 +68,7 @@ fn replay_repeats_the_first_application() {
     assert!(sum.pauses > 20 * runs, "{sum:?}");
     assert!(sum.acknowledged > 100 * runs && sum.refused > 30 * runs && sum.confirmed_acks > 5 * runs, "{sum:?}");
     assert!(sum.comparisons > 20 * runs && sum.erased > 5 * runs && sum.snapshots > runs && sum.repairs > 0, "{sum:?}");
+    assert!(sum.adoptions > runs && sum.followed_reports > runs && sum.rebuilds > runs / 4, "{sum:?}");
 }
 
 #[test]

@@ -78,6 +78,11 @@ impl Acknowledged {
         self.erased.extend(erased.map(|start| (seq, start)));
     }
 
+    /// Records that a mirror has started over, and so gives the deleted sequences to other messages.
+    pub fn on_rebuilt(&mut self) {
+        self.deleted.clear();
+    }
+
     fn check_message(&self, message: &Message<'_>) -> Result<(), String> {
         let (seq, number) = (message.seq, number_of(message));
         if self.deleted.contains(&seq) {

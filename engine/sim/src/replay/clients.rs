@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use natsfleet_streams::api::{Command, NotificationKind, Query, QueryReply};
+use natsfleet_streams::api::{Command, NotificationKind, Query, QueryReply, SourceView};
 use natsfleet_streams::store::MemoryBlocks;
 use natsfleet_streams::stream::{decode_messages, Effects, InboundKind, OutgoingMessage, Stream};
 use serde_json::{json, Value};
@@ -10,6 +10,7 @@ use serde_json::{json, Value};
 use super::acknowledged::{record_start, Acknowledged};
 use super::clock::{format_time, MS, SECOND};
 use super::consumer_configs::{self, PRIORITY_GROUP};
+use super::feeds::Feed;
 use super::outcome::ReplayOutcome;
 use super::publishes::{draw_filter, draw_subject, Draft, Moment};
 use super::replica::{Input, Request, DEAD_LETTER_PREFIX};
@@ -28,15 +29,6 @@ pub type Reference = Stream<MemoryBlocks>;
 struct Batch {
     id: u64,
     numbers: Vec<u64>,
-}
-
-/// The consumer on an origin that feeds a mirror or source.
-#[derive(Debug, Default)]
-struct Feed {
-    seq: u64,
-    consumer_seq: u64,
-    identity: usize,
-    is_attached: bool,
 }
 
 /// A delete that awaits its response.
@@ -73,6 +65,10 @@ pub struct Clients {
     /// The watch of a recent delivery.
     watch: u64,
     feeds: BTreeMap<u64, Feed>,
+    /// The mirror or the sources after the last committed entry.
+    sources: Vec<SourceView>,
+    /// The stream's last capture, from which a later restore takes the history and the supplements.
+    backup: Value,
 }
 
 fn query(stream: &mut Reference, query: Query) -> Value {
@@ -100,6 +96,8 @@ impl Clients {
             unanswered: VecDeque::new(),
             watch: 0,
             feeds: BTreeMap::new(),
+            sources: Vec::new(),
+            backup: Value::Null,
         }
     }
 
@@ -128,6 +126,7 @@ impl Clients {
                 self.command(json!({"update": {"config": self.config}}));
             }
             95 => self.restore(reference, moment),
+            96 => self.back_up(reference),
             _ => self.read(moment),
         }
     }
@@ -193,30 +192,41 @@ impl Clients {
     }
 
     /// Delivers messages of an origin, after attaching a consumer there if the leader has none.
-    fn feed_source(&mut self, reference: &mut Reference, moment: &Moment) {
-        let Ok(QueryReply::Sources(sources)) = reference.query(Query::Sources { like: None }, 0) else { return };
-        let Some(source) = sources.get(self.rng.below(sources.len().max(1))) else { return };
-        let (key, mut feed) = (source.key, self.feeds.remove(&source.key).unwrap_or_default());
-        let (deliver, is_mirror) = (format!("source.{key}"), !reference.config().mirror.is_null());
-        if !std::mem::replace(&mut feed.is_attached, true) {
-            feed.identity += usize::from(self.rng.percent(10));
-            (feed.seq, feed.consumer_seq) = (source.seq + self.rng.below(2) as u64 * 5, 0);
-            let identity = if is_mirror { String::new() } else { format!("created{}", feed.identity) };
-            self.command(json!({"attach_source": {
-                "link": key, "key": key, "deliver": deliver, "identity": identity, "label": source.config["name"],
-                "after_seq": feed.seq, "takes_acks": feed.identity % 2 == 1,
-            }}));
+    fn feed_source(&mut self, reference: &Reference, moment: &Moment) {
+        let Some(source) = self.sources.get(self.rng.below(self.sources.len().max(1))) else { return };
+        let key = source.key;
+        let mut feed = self.feeds.remove(&key).unwrap_or_else(|| Feed::new(key, &mut self.rng));
+        if !feed.is_attached {
+            let command = feed.connect(source, !reference.config().mirror.is_null(), &mut self.rng);
+            self.command(command);
         }
-        for _ in 0..self.rng.between(1, 4) {
+        let deliveries = if feed.is_attached { self.rng.between(1, 4) } else { 0 };
+        for _ in 0..deliveries {
+            for notice in feed.draw_notices(moment, &mut self.rng) {
+                self.send(InboundKind::Sourced, notice);
+            }
             let draft = self.draw_message(reference, moment).with_total(&mut self.rng);
-            let gap = [0, 0, 0, 0, 2, 90][self.rng.below(6)];
-            (feed.seq, feed.consumer_seq) = (feed.seq + 1 + gap, feed.consumer_seq + 1);
-            // The origin's clock differs from this stream's, and may have been stepped.
-            let time_ns = moment.now_ns + [0, 0, 0, -400 * MS, -9 * SECOND, 20 * SECOND][self.rng.below(6)];
-            let reply = format!("$JS.ACK.O.c.1.{}.{}.{time_ns}.0@{}", feed.seq, feed.consumer_seq, draft.subject);
-            self.send_draft(InboundKind::Sourced, &draft, &deliver, reply);
+            let reply = feed.draw_reply(&draft.subject, moment, &mut self.rng);
+            self.send_draft(InboundKind::Sourced, &draft, &feed.deliver, reply);
         }
         self.feeds.insert(key, feed);
+    }
+
+    /// Notes what the entry that `reference` has just applied has done to the mirror or the sources.
+    pub fn on_committed(&mut self, reference: &mut Reference) {
+        let Ok(QueryReply::Sources(sources)) = reference.query(Query::Sources { like: None }, 0) else { return };
+        for (old, new) in self.sources.iter().zip(&sources).filter(|(old, new)| old.key == new.key) {
+            self.outcome.adoptions += usize::from(new.has_history && !old.has_history);
+            let [old_count, new_count] = [old, new].map(|source| source.removals.parse::<u64>().ok());
+            self.outcome.followed_reports += usize::from(old_count.is_some() && new_count > old_count);
+            if new.rebuilds > old.rebuilds {
+                self.outcome.rebuilds += 1;
+                self.acknowledged.on_rebuilt();
+                // A delete that is under way may now meet another message than the one that it was drawn for.
+                self.deletes.clear();
+            }
+        }
+        self.sources = sources;
     }
 
     /// Forgets what only the previous leader knew.
@@ -313,6 +323,12 @@ impl Clients {
         self.command(json!({"purge": {"filter": filter, "seq": seq, "keep": keep}}));
     }
 
+    fn back_up(&mut self, reference: &mut Reference) {
+        let capture = Query::Capture { id: 1, with_consumers: false, subjects_filter: String::new() };
+        self.backup = query(reference, capture);
+        reference.release_capture(1);
+    }
+
     /// Loads a batch as a restore or a migration does, and mostly ends the restore.
     fn restore(&mut self, reference: &Reference, moment: &Moment) {
         let (mut archive, mut seq) = (Vec::new(), moment.last_seq);
@@ -332,6 +348,10 @@ impl Clients {
                 "has_copy": first.is_multiple_of(8), "headers": b"", "payload": b"letter",
             });
             self.command(json!({"end_batch": {"dead_letters": [letter]}}));
+        }
+        if !self.backup.is_null() && self.rng.percent(60) {
+            let (history, supplements) = (&self.backup["history"], &self.backup["supplements"]);
+            self.command(json!({"end_batch": {"history": history, "supplements": supplements}}));
         }
         if self.rng.percent(80) {
             self.command(json!({"end_batch": {}}));
@@ -398,7 +418,7 @@ impl Clients {
                 NotificationKind::Inactive if self.consumers.remove(&event.consumer).is_some() => {
                     self.command(json!({"delete_consumer": {"name": event.consumer}}));
                 }
-                _ => self.feeds.get_mut(&event.source).into_iter().for_each(|feed| feed.is_attached = false),
+                _ => self.feeds.get_mut(&event.source).into_iter().for_each(|feed| feed.on_event(&event)),
             }
         }
         Ok(())

@@ -44,6 +44,11 @@ fn draw_metadata(kind: &Kind<'_>, format: Format, rng: &mut SimRng) -> Value {
     if kind.ack_policy == "explicit" && !kind.is_push && format >= Format::V5 && rng.percent(35) {
         metadata[ORDER_KEY] = rng.pick(&["subject", "tokens:2", "header:Key"]).into();
     }
+    if kind.is_push && rng.percent(70) {
+        // A copy asks for notices in this way. They count only if the consumer is `direct` or `sourcing`.
+        metadata["_nats.fleet.history"] = "1".into();
+        metadata["_nats.fleet.removals"] = rng.pick(&["new", "0", "2"]).into();
+    }
     metadata
 }
 
@@ -88,7 +93,7 @@ fn draw_fields(name: &str, kind: &Kind<'_>, moment: &Moment, rng: &mut SimRng) -
         "num_replicas": sometimes(rng, 10, &[1], 0),
         "mem_storage": rng.percent(15),
         "direct": is_direct,
-        "sourcing": is_push && rng.percent(25),
+        "sourcing": is_push && rng.percent(if ack_policy == "none" { 70 } else { 25 }),
         "metadata": draw_metadata(kind, moment.format, rng),
         "pause_until": if rng.percent(8) { format_time(moment.now_ns + SECOND) } else { String::new() },
         "priority_groups": if priority == "none" { vec![] } else { vec![PRIORITY_GROUP] },
@@ -100,7 +105,12 @@ fn draw_fields(name: &str, kind: &Kind<'_>, moment: &Moment, rng: &mut SimRng) -
 /// Returns the configuration of a new consumer.
 pub fn draw_new(name: &str, moment: &Moment, rng: &mut SimRng) -> Value {
     let ack_policy = rng.pick(&["explicit", "explicit", "explicit", "explicit", "all", "none", "flow_control"]);
-    let kind = Kind { is_push: ack_policy == "flow_control" || rng.percent(25), ack_policy };
+    let push_percent = match ack_policy {
+        "flow_control" => 100,
+        "none" => 60,
+        _ => 25,
+    };
+    let kind = Kind { is_push: rng.percent(push_percent), ack_policy };
     draw_fields(name, &kind, moment, rng)
 }
 

@@ -77,6 +77,11 @@ pub struct ReplayOutcome {
     pub snapshots: usize,
     /// Damaged blocks that were repaired.
     pub repairs: usize,
+    /// How often a copy came to know its origin's history.
+    pub adoptions: usize,
+    /// How often the mirror of a bucket got further in its origin's removals, and how often it started over.
+    pub followed_reports: usize,
+    pub rebuilds: usize,
     /// What the generator has drawn.
     pub drawn: Drawn,
 }
@@ -100,6 +105,9 @@ impl ReplayOutcome {
         self.index_loads += other.index_loads;
         self.snapshots += other.snapshots;
         self.repairs += other.repairs;
+        self.adoptions += other.adoptions;
+        self.followed_reports += other.followed_reports;
+        self.rebuilds += other.rebuilds;
         self.drawn.0.extend(other.drawn.0);
     }
 }

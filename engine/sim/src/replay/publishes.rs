@@ -53,6 +53,14 @@ pub fn token(number: u64) -> String {
     format!("<{number}>")
 }
 
+pub fn push_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
 impl Draft {
     /// Returns a message without headers.
     pub fn plain(number: u64, rng: &mut SimRng) -> Self {
@@ -165,12 +173,8 @@ impl Draft {
         let headers = self.header_block();
         let parts = [&self.subject, &headers, &self.payload];
         let [subject_bytes, header_bytes, payload_bytes] = parts.map(|part| part.len() as u64);
-        for mut number in [subject_bytes, (time_ns as u64) << 1, seq, header_bytes, payload_bytes] {
-            while number >= 0x80 {
-                out.push(number as u8 | 0x80);
-                number >>= 7;
-            }
-            out.push(number as u8);
+        for number in [subject_bytes, (time_ns as u64) << 1, seq, header_bytes, payload_bytes] {
+            push_varint(out, number);
         }
         parts.into_iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
     }

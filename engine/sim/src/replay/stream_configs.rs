@@ -6,7 +6,8 @@ use serde_json::{json, Value};
 use super::clock::{MS, SECOND};
 use crate::rng::SimRng;
 
-pub const NAME: &str = "S";
+/// Only a stream with the name of a bucket keeps a journal of its removals.
+pub const NAME: &str = "KV_S";
 /// The fields that no update can change.
 const FIXED: [&str; 5] = ["storage", "mirror", "allow_msg_counter", "persist_mode", "first_seq"];
 /// The features that no update can disable.
@@ -31,7 +32,7 @@ fn draw_origin(name: &str, rng: &mut SimRng) -> Value {
 
 fn draw_fields(rng: &mut SimRng) -> Value {
     let transforms = ["s.b.{{wildcard(1)}}", "s.c.{{partition(3,1)}}", "s.c.{{random(3)}}"];
-    let sources: Vec<Value> = ["O1", "O2"][..rng.between(1, 2)].iter().map(|name| draw_origin(name, rng)).collect();
+    let sources: Vec<Value> = ["O1", "KV_O"][..rng.between(1, 2)].iter().map(|name| draw_origin(name, rng)).collect();
     json!({
         "name": NAME,
         "description": rng.pick(&["", "text"]),
@@ -49,7 +50,7 @@ fn draw_fields(rng: &mut SimRng) -> Value {
         "no_ack": rng.percent(4),
         "duplicate_window": sometimes(rng, 80, &[100 * MS, 2 * SECOND, 120 * SECOND], 0),
         "placement": rng.percent(10).then(|| json!({"tags": ["ssd"]})),
-        "mirror": rng.percent(12).then(|| draw_origin("O1", rng)),
+        "mirror": rng.percent(20).then(|| draw_origin(rng.pick(&["O1", "KV_O", "KV_O"]), rng)),
         "sources": rng.percent(30).then_some(sources),
         "compression": rng.pick(&["none", "s2"]),
         "first_seq": sometimes(rng, 15, &[7, 1000], 0),

@@ -167,6 +167,7 @@ impl World {
         self.replicas[self.leader].serve(&mut entry, self.now_ns);
         if !entry.is_empty() {
             self.replicas[self.leader].stream.record_outcome(&mut entry);
+            self.replicas[self.leader].stream.record_epoch(&mut entry, self.format);
             self.uncommitted.push_back(entry.into_bytes());
         }
         self.clients.receive(&mut self.replicas[self.leader].out, None)
@@ -175,6 +176,7 @@ impl World {
     fn append(&mut self, data: Vec<u8>) -> Result<(), String> {
         self.reference.check_entry(&data)?;
         self.reference.apply(self.log.len() as u64 + 1, &data, &mut Effects::default());
+        self.clients.on_committed(&mut self.reference);
         if self.is_traced {
             let (index, totals) = (self.reference.applied(), self.reference.store().totals());
             eprintln!("commit {index}: {totals:?}{}", consumer_states(&mut self.reference));
