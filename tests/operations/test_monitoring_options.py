@@ -38,6 +38,7 @@ CHANGES = {
     "console.scrapers": Change('fleet { console { scrapers: ["10.0.0.0/8", "192.0.2.1"] } }'),
     "console.scrape_token": Change("fleet { console { scrape_token: secret } }"),
     "console.trusted_proxies": Change('fleet { console { trusted_proxies: "127.0.0.1" } }'),
+    "console.allowed_origins": Change('fleet { console { allowed_origins: "https://dash.example.com" } }'),
     "console.server": Change('fleet { console { server: "tls://n1:4222" } }'),
     "console.ca_file": Change('fleet { console { ca_file: "local/ca.pem" } }'),
     "otlp.endpoint": Change(OTLP),
