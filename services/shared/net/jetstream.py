@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container
-from typing import Any, ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
@@ -19,6 +19,9 @@ from services.shared.wire.jetstream_values import ErrorInfo, SequencePair
 from services.shared.wire.untrusted_json import BYTES_MAX, InvalidJsonError, decode_json
 
 T = TypeVar("T")
+
+_OVERLAP_DIVISOR: Final = 8
+"""A page of names repeats an eighth of the page before it."""
 
 
 class Reply(Protocol):
@@ -181,14 +184,25 @@ class JetStreamApi(ABC):
         return await self._exchange(self.prefix + endpoint, encode_body(body), headers=b"", read=read)
 
     async def names(self, endpoint: str, **filters: str) -> list[str]:
-        """Collect all pages of a NAMES request. LIST would omit offline streams and consumers."""
-        names: list[str] = []
+        """Collect all pages of a NAMES request. LIST would omit offline streams and consumers.
+
+        The result has every name that existed throughout. A deletion moves the later names to lower offsets, so the pages
+        overlap, and the listing starts again if they have moved further than that.
+        """
+        names: dict[str, None] = {}
+        offset = overlap = 0
         while True:
-            page = await self.read(_Page, endpoint, {"offset": len(names), **filters})
+            page = await self.read(_Page, endpoint, {"offset": offset, **filters})
             items = page.streams or page.consumers or []
-            names += items
-            if not items or len(names) >= page.total:
-                return names
+            if overlap and names.keys().isdisjoint(items):
+                names.clear()
+                offset = overlap = 0
+                continue
+            names |= dict.fromkeys(items)
+            if not items or offset + len(items) >= page.total:
+                return list(names)
+            overlap = len(items) // _OVERLAP_DIVISOR
+            offset += len(items) - overlap
 
     async def stream(self, name: str, *, with_deleted: bool = False) -> StreamInfo:
         """Fetch a stream's info."""

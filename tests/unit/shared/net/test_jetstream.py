@@ -72,6 +72,23 @@ async def test_only_the_named_absence_is_no_error(open_client, rejection):
         await client.delete_consumer("S", "C")
 
 
+@pytest.mark.parametrize("deleted", [0, 1, 300, 1024])
+async def test_names_has_every_lasting_stream_although_others_are_deleted_between_the_pages(deleted):
+    names = [f"S{number:04}" for number in range(2500)]
+    lasting = names[deleted:]
+
+    async def request(_subject, payload, **_options):
+        offset = json.loads(payload)["offset"]
+        page = {"total": len(names), "streams": names[offset : offset + 1024]}
+        names[:] = lasting
+        return SimpleNamespace(headers=b"", payload=encode(page))
+
+    connection = SimpleNamespace(request=request, settings=SimpleNamespace(api_prefix="$JS.API."))
+    listed = await JetStream(connection, side="server").names("STREAM.NAMES")
+    assert listed[-len(lasting) :] == lasting
+    assert len(listed) == len(set(listed))
+
+
 async def test_router_passes_over_a_reply_that_is_not_from_jetstream(autojump_clock):
     client = open_router_client([b"hello", b"", {"stream": "S", "seq": 3}])
     assert await client.publish("s", b"", headers=b"") == PubAck("S", 3)
