@@ -136,6 +136,11 @@ class Claims:
         await self._wait_suspended(lambda watch: self.suspend_nowait(group, watch))
         return True
 
+    async def wait_arrived(self, group: int) -> None:
+        """Wait for the messages that were on their way when this node lost its leadership of a group."""
+        if self.is_enabled:
+            await self._wait_suspended(lambda watch: self._worker.suspend_claims(self._key(group), watch))
+
     async def _wait_suspended(self, suspend: Callable[[int], None]) -> None:
         with trio.move_on_after(CONFIRM_TIMEOUT_S) as scope:
             await self._interest.wait_confirmed(suspend)

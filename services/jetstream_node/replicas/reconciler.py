@@ -404,6 +404,10 @@ class Reconciler:
         self, step: Step, group: int, replica: ReplicaState, assignment: StreamAssignment | None
     ) -> None:
         if step is Step.LEAVE:
+            if replica.may_convert and replica.lost_leadership:
+                # The stream still takes the messages that are on their way, as long as it has its subscriptions.
+                await self._claims.wait_arrived(group)
+            replica.may_convert = False
             replica.is_serving = False
             self._claims.withdraw(group)
             self._update_direct_gets(group, replica)
@@ -452,6 +456,7 @@ class Reconciler:
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:
+                replica.may_convert = assignment.config.storage == "memory"
                 self._store.start_move(assignment)
                 replica.requested_move = assignment.move_index
             case Step.SETTLE:

@@ -45,6 +45,8 @@ class ReplicaState(Struct, eq=False):
     is_leader: bool = False
     lost_leadership: bool = False
     """Leadership was lost after serving began, so cached state and subscriptions may be stale."""
+    may_convert: bool = False
+    """A move has begun that may give a memory stream its Raft group. This node then loses its leadership for a moment."""
     is_serving: bool = False
     is_readable: bool = False
     """The replica is an intact, caught-up voter, or was one when it lost its leader."""

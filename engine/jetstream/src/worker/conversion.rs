@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use natsfleet_core::role_link::stream_input;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::store::{Export, StorageError};
-use natsfleet_streams::stream::{Stream, StreamSetup};
+use natsfleet_streams::stream::{InboundKind, Stream, StreamSetup};
 
 use crate::interface::{OperationReply, Reply};
 use crate::replicas::replica::{Replica, Unproposed};
@@ -17,6 +18,9 @@ use crate::storage::background::drop_later;
 use crate::storage::stream_files::StreamFiles;
 use crate::worker::requests::store_failed;
 use crate::worker::StreamWorker;
+
+/// How much input waits for a converted stream to lead, which takes one write of the WAL.
+const DEFERRED_BYTES_MAX: usize = 32 << 20;
 
 /// One stream's conversion, and the latest membership change that waits for it.
 struct Conversion {
@@ -30,8 +34,29 @@ struct Conversion {
 #[derive(Default)]
 pub(super) struct Conversions {
     running: BTreeMap<u32, Conversion>,
-    /// What converted streams have queued, until they lead their new groups.
-    unproposed: BTreeMap<u32, Unproposed>,
+    /// What converted streams keep until they lead their new groups.
+    electing: BTreeMap<u32, Backlog>,
+}
+
+/// The entries that a stream has queued during its conversion, and the input that has arrived since, with its tags.
+struct Backlog {
+    unproposed: Unproposed,
+    deferred: Vec<(u32, Vec<u8>)>,
+    deferred_bytes: usize,
+}
+
+impl Conversions {
+    /// Keeps the input of a converted stream that does not lead yet, and would drop it. Returns false for other input.
+    pub(super) fn defer(&mut self, tag: u32, batch: &[u8]) -> bool {
+        let Some(backlog) = self.electing.get_mut(&(tag >> stream_input::KIND_BITS)) else { return false };
+        let is_packet = matches!(InboundKind::from_tag(tag), Some(InboundKind::Packet));
+        if is_packet || backlog.deferred_bytes >= DEFERRED_BYTES_MAX {
+            return false;
+        }
+        backlog.deferred_bytes += batch.len();
+        backlog.deferred.push((tag, batch.to_vec()));
+        true
+    }
 }
 
 /// Lets a stream apply its last entry, and returns its copy in files.
@@ -115,7 +140,10 @@ impl StreamWorker {
         copy.replace_blocks(StreamFiles::Disk(self.dirs.replace(group).map_err(|error| error.to_string())?));
         self.dirs.commit_replace(group).map_err(|error| error.to_string())?;
         self.proposer.propose(&mut self.raft, &mut self.replicas, group);
-        self.conversions.unproposed.extend(self.replicas.get_mut(group).map(|old| (group, old.take_unproposed())));
+        if let Some(old) = self.replicas.get_mut(group) {
+            let backlog = Backlog { unproposed: old.take_unproposed(), deferred: Vec::new(), deferred_bytes: 0 };
+            self.conversions.electing.insert(group, backlog);
+        }
         self.handle_role_change(group, Role::Follower(None));
         let (applied, me, now_ns) = (copy.applied(), self.raft.peer_id(), self.clock.elapsed_ns());
         self.replicas.insert(group, Replica::new(copy));
@@ -124,14 +152,15 @@ impl StreamWorker {
         Ok(())
     }
 
-    /// Proposes what a stream has queued during its conversion. Call when it starts to lead.
+    /// Proposes what a stream has queued during its conversion, and then the input since. Call when it starts to lead.
     pub(super) fn resume_converted(&mut self, group: u32) {
-        if let Some((unproposed, replica)) =
-            self.conversions.unproposed.remove(&group).zip(self.replicas.get_mut(group))
-        {
-            replica.adopt_unproposed(unproposed);
-            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        let Some(backlog) = self.conversions.electing.remove(&group) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else { return };
+        replica.adopt_unproposed(backlog.unproposed);
+        for (tag, batch) in backlog.deferred {
+            self.dispatch_run(tag, &batch);
         }
+        self.proposer.propose(&mut self.raft, &mut self.replicas, group);
     }
 
     /// Forgets the conversion of a stream that is being removed together with its directories.
@@ -141,7 +170,8 @@ impl StreamWorker {
             request_ids.into_iter().for_each(|request_id| self.events.reply(request_id, OperationReply::Done(())));
             drop_later(self.scheduler.cancel(job));
         }
-        self.events
-            .fail_requests(self.conversions.unproposed.remove(&group).map(|lost| lost.commands).unwrap_or_default());
+        if let Some(lost) = self.conversions.electing.remove(&group) {
+            self.events.fail_requests(lost.unproposed.commands);
+        }
     }
 }

@@ -349,38 +349,44 @@ impl StreamWorker {
 
     fn dispatch(&mut self, messages: &[u8]) {
         for (tag, batch) in stream_input::runs(messages) {
-            let group = tag >> stream_input::KIND_BITS;
-            match InboundKind::from_tag(tag) {
-                _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
-                _ if matches!(
-                    tag ^ group << stream_input::KIND_BITS,
-                    stream_input::API_READ | stream_input::SOLE_API_READ
-                ) =>
-                {
-                    let ctx =
-                        ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
-                    self.api_reads.receive(ctx, group, batch)
-                }
-                Some(InboundKind::Publish) => self.publish(group, batch),
-                Some(InboundKind::DeadLetter) => self.receive_dead_letters(group, batch),
-                Some(InboundKind::DirectGet) => self.receive_direct_gets(group, batch),
-                Some(InboundKind::Packet) => {
-                    let _step = Activity::Raft.enter();
-                    let now_ns = self.clock.elapsed_ns();
-                    let path = if tag == stream_input::DIRECT_PACKET { Path::Direct } else { Path::Route };
-                    for record in stream_input::records(batch) {
-                        self.node_clock.receive(record.headers);
-                        match (record.reply, record.payload) {
-                            ([], packet) => self.raft.step_from(path, packet, now_ns),
-                            (_, [notes::NOTES, notes @ ..]) => self.receive_notes(notes),
-                            (sender, message) => self.handle_scrub_message(sender, message),
-                        }
+            if !self.conversions.defer(tag, batch) {
+                self.dispatch_run(tag, batch);
+            }
+        }
+    }
+
+    fn dispatch_run(&mut self, tag: u32, batch: &[u8]) {
+        let group = tag >> stream_input::KIND_BITS;
+        match InboundKind::from_tag(tag) {
+            _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
+            _ if matches!(
+                tag ^ group << stream_input::KIND_BITS,
+                stream_input::API_READ | stream_input::SOLE_API_READ
+            ) =>
+            {
+                let ctx =
+                    ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+                self.api_reads.receive(ctx, group, batch)
+            }
+            Some(InboundKind::Publish) => self.publish(group, batch),
+            Some(InboundKind::DeadLetter) => self.receive_dead_letters(group, batch),
+            Some(InboundKind::DirectGet) => self.receive_direct_gets(group, batch),
+            Some(InboundKind::Packet) => {
+                let _step = Activity::Raft.enter();
+                let now_ns = self.clock.elapsed_ns();
+                let path = if tag == stream_input::DIRECT_PACKET { Path::Direct } else { Path::Route };
+                for record in stream_input::records(batch) {
+                    self.node_clock.receive(record.headers);
+                    match (record.reply, record.payload) {
+                        ([], packet) => self.raft.step_from(path, packet, now_ns),
+                        (_, [notes::NOTES, notes @ ..]) => self.receive_notes(notes),
+                        (sender, message) => self.handle_scrub_message(sender, message),
                     }
                 }
-                Some(InboundKind::Sourced) => self.receive_sourced(group, batch),
-                Some(kind) => self.replicas.handle_inbound(kind, tag, batch),
-                None => {}
             }
+            Some(InboundKind::Sourced) => self.receive_sourced(group, batch),
+            Some(kind) => self.replicas.handle_inbound(kind, tag, batch),
+            None => {}
         }
     }
 
