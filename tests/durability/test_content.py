@@ -59,6 +59,22 @@ async def test_secure_delete_succeeds_once_no_replica_has_the_payload(fleet, cou
         await js.wait_for_messages("ORDERS", 19)
 
 
+async def test_node_that_was_down_during_a_secure_delete_erases_the_payload_from_its_wal(fleet):
+    cluster = JetStreamCluster(fleet).start()
+    await cluster.seed(num_replicas=3)
+    await cluster.stop("n3")
+    await cluster.wait_for_new_leader("ORDERS", via="n1", excluding=["n3"])
+    async with cluster.client() as js:
+        await js.api("STREAM.MSG.DELETE.ORDERS", seq=7)
+    assert files_with(cluster.store("n3") / "jetstream/log", b"order 7")
+    await cluster.start("n3").wait_healthy()
+
+    async def is_erased():
+        return not files_with(fleet.folder, b"order 7")
+
+    await eventually(is_erased, within_s=RECOVERY_S)
+
+
 @pytest.mark.parametrize("holder", ["n1", "n3"], ids=["leader", "follower"])
 @simulated
 async def test_secure_delete_fails_while_quarantine_may_have_the_payload(holder):

@@ -159,6 +159,15 @@ impl Checkpoints {
         self.on_changed(group);
     }
 
+    /// Purges a stream's earlier entries from the WAL after a snapshot has replaced it. The entries that it has skipped
+    /// may have erased their messages.
+    pub(crate) fn on_entries_skipped(&mut self, replicas: &Replicas, group: u32) {
+        let Some(replica) = replicas.get(group) else { return };
+        self.erased.insert(group, replica.stream().applied());
+        self.mark();
+        self.reclaim_soon();
+    }
+
     /// Returns whether a replica has applied `index`, and no file has a message that it has securely deleted.
     pub(crate) fn is_erased(&self, replicas: &Replicas, group: u32, index: u64) -> bool {
         let Some(stream) = replicas.get(group).map(Replica::stream) else { return false };

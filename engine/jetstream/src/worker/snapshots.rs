@@ -67,7 +67,11 @@ impl StreamWorker {
     }
 
     fn finish_storing(&mut self, group: u32) -> Option<Wait> {
+        let had_entries = self.replicas.get(group).is_some_and(|replica| replica.stream().applied() > 0);
         if self.snapshots.finish_storing(&mut self.raft, &mut self.replicas, group) {
+            if had_entries {
+                self.checkpoints.on_entries_skipped(&self.replicas, group);
+            }
             // A snapshot has plain blocks.
             self.checkpoints.on_changed(group);
             self.raft.role(group).into_iter().for_each(|role| self.report_term(group, role));
