@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
@@ -88,10 +89,14 @@ class HealthMonitor:
 
         Only `with_replicas` queries the stream worker. If that does not answer, the reason is the answer.
         """
+        health, router = await self._check_jetstream(with_replicas=with_replicas), self._router.info
+        return replace(health, is_lame_duck=router.lame_duck, silent_routers=router.silent_routers)
+
+    async def _check_jetstream(self, *, with_replicas: bool) -> NodeHealth:
         if self._router.stance is Stance.WAITING:
-            return NodeHealth(is_lame_duck=self._router.info.lame_duck, meta=self._describe_wait())
+            return NodeHealth(meta=self._describe_wait())
         if not with_replicas or self.defers_to_hub:
-            return NodeHealth(is_lame_duck=self._router.info.lame_duck)
+            return NodeHealth()
         # Collect these before querying the stream worker, so that its response covers every stream seen as open.
         local_id, was_running = self._nodes.local.node_id, self._reconciler.is_running
         assignments = [
@@ -106,9 +111,9 @@ class HealthMonitor:
                 raise WorkerBlockedError(stall)
             unhealthy = await self.unless_blocked(lambda: self._store.operate(Inspect()), after_s=STALL_S)
         except WorkerBusyError as error:
-            return NodeHealth(is_lame_duck=self._router.info.lame_duck, storage=self._store.failure, meta=str(error))
+            return NodeHealth(storage=self._store.failure, meta=str(error))
         except WorkerBlockedError as error:
-            return NodeHealth(is_lame_duck=self._router.info.lame_duck, storage=self._store.failure or str(error))
+            return NodeHealth(storage=self._store.failure or str(error))
         meta = self._nodes.conflict
         if not meta and (unhealthy.get(META) == "no_leader" or not self._reaches_meta_leader()):
             meta = "JetStream has not established contact with a meta leader"
@@ -120,7 +125,6 @@ class HealthMonitor:
             group: fault or _REASONS[unhealthy[group]] for group, fault in faults.items() if fault or group in unhealthy
         }
         return NodeHealth(
-            is_lame_duck=self._router.info.lame_duck,
             storage=self._store.failure,
             meta=meta,
             streams=streams,

@@ -7,7 +7,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec import Struct, field
 
 from services.jetstream_node.streams.registry import Account
-from services.shared.system.healthz import Fault, HealthError, HealthzOptions, check_listeners, check_options
+from services.shared.system.healthz import (
+    Fault,
+    HealthError,
+    HealthzOptions,
+    check_listeners,
+    check_options,
+    check_routers,
+)
 from services.shared.system.reports import StreamName
 
 
@@ -15,6 +22,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     """Error messages for storage, the meta group and each assigned stream (by group). Empty if healthy."""
 
     is_lame_duck: bool = False
+    silent_routers: int = 0
     storage: str = ""
     meta: str = ""
     streams: Mapping[int, str] = field(default_factory=dict)
@@ -49,6 +57,8 @@ def find_faults(
 def _node_fault(options: HealthzOptions, health: NodeHealth) -> Fault | None:
     if health.is_lame_duck and not options.is_liveness:
         return check_listeners(["server"])
+    if fault := check_routers(options, silent_count=health.silent_routers):
+        return fault
     error = f"JetStream log write error: {health.storage}" if health.storage else health.meta
     return Fault(503, HealthError(type="JETSTREAM", error=error)) if error and not options.is_local else None
 

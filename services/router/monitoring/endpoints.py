@@ -30,7 +30,14 @@ from services.shared.linux.process import usable_cores
 from services.shared.linux.usage import NodeUsage, core_count
 from services.shared.process.role_plan import RolePlan
 from services.shared.process.steps import Steps
-from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options
+from services.shared.system.healthz import (
+    Healthz,
+    HealthzOptions,
+    build_healthz,
+    check_listeners,
+    check_options,
+    check_routers,
+)
 from services.shared.system.jetstream_status import JszOptions, RaftzOptions
 from services.shared.system.reports import RouterReport
 from services.shared.system.requests import (
@@ -193,7 +200,8 @@ class RouterEndpoints:
             "leafnode": node.leafnodes and node.leafnodes.port,
         }
         closed = [name for name, port in ports.items() if port] if self._sources.is_lame_duck() else []
-        fault = check_options(options) or check_listeners(closed)
+        silent_count = self._sources.count_silent_routers()
+        fault = check_options(options) or check_listeners(closed) or check_routers(options, silent_count=silent_count)
         return build_healthz(options, [fault] if fault else [])
 
     def _serverz(self, options: RequestOptions, requester: Requester) -> dict[str, list[ServerName]]:

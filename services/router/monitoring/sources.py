@@ -65,6 +65,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     reload: Callable[[Requester], None]
     profile: Callable[[Requester, ProfilezOptions], None]
     is_lame_duck: Callable[[], bool]
+    count_silent_routers: Callable[[], int] = int
     failures: RecentFailures = field(default_factory=RecentFailures)
     jetstream_stats: Callable[[], JetStreamSummary] = JetStreamSummary
     internal_errors: Callable[[], dict[str, int]] = dict

@@ -98,6 +98,10 @@ class JetStreamLink:
         """Report that the router entered lame duck mode."""
         self._update(replace(self._info, lame_duck=True))
 
+    def report_silent_routers(self, count: int) -> None:
+        """Report how many of the node's other routers have stopped answering."""
+        self._update(replace(self._info, silent_routers=count))
+
     def on_reload(self, at_ns: int) -> None:
         """Report that the router reloaded the configuration file."""
         self._update(replace(self._info, reloaded_ns=at_ns))

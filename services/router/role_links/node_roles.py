@@ -74,7 +74,11 @@ class NodeRoles:
         self.links.handlers["sibling"] = self._siblings
         system.attach_siblings(self._siblings)
         if self._plan.router_number == 1:
-            nursery.start_soon(self._siblings.poll, name="siblings")
+            nursery.start_soon(self._siblings.poll, self._report_silent_routers, name="siblings")
+
+    def _report_silent_routers(self, count: int) -> None:
+        if self._jetstream is not None:
+            self._jetstream.report_silent_routers(count)
 
     def watch_routes(self, cluster: RouteService) -> None:
         """Start reporting route changes to the JetStream role."""

@@ -200,5 +200,6 @@ class Monitoring:
             stopped_servers=lambda: events.known.list_stopped(time.monotonic_ns()),
             jetstream_stats=lambda: parse_jetstream_summary(self.jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,
+            count_silent_routers=int if self._siblings is None else self._siblings.count_silent,
             sibling_links=tuple if self._siblings is None else self._siblings.links,
         )

@@ -72,6 +72,8 @@ class RouterInfo(msgspec.Struct, frozen=True):
     hub_refusal: HubRefusal = ""
     hub_time_ns: int = 0
     """The present time of the last hub that has told its time, or 0."""
+    silent_routers: int = 0
+    """How many of the node's other routers have stopped answering."""
 
     def reaches(self, server_id: str, cluster: str) -> bool:
         """Return whether all accounts have a route or gateway to a server."""

@@ -77,6 +77,13 @@ def check_listeners(closed: Sequence[str]) -> Fault | None:
     return Fault(500, HealthError(type="CONNECTION", error=error)) if closed else None
 
 
+def check_routers(options: HealthzOptions, *, silent_count: int) -> Fault | None:
+    """Return the fault of a node with routers that do not answer. The kernel still gives them their share of the clients."""
+    if not silent_count or options.is_liveness:
+        return None
+    return Fault(503, HealthError(type="CONNECTION", error=f"{silent_count} of the node's routers stopped answering"))
+
+
 def build_healthz(options: HealthzOptions, faults: Sequence[Fault]) -> Healthz:
     """Return the response. The first fault decides its status."""
     if not faults:

@@ -7,6 +7,7 @@ import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import permutations
+from pathlib import Path
 
 import pytest
 import trio
@@ -89,6 +90,30 @@ async def test_killed_router_drops_only_its_clients() -> None:
         async with connect_to_each_router(server) as again:
             await wait_for_delivery(again[2], third, "after")
             await wait_for_delivery(first, again[2], "after")
+
+
+@pytest.mark.parametrize("has_jetstream", [True, pytest.param(False, marks=pytest.mark.long)])
+async def test_health_fails_while_a_further_router_hangs(tmp_path: Path, has_jetstream: bool) -> None:
+    jetstream = f'jetstream {{ store_dir: "{tmp_path}/store" }}' if has_jetstream else ""
+
+    async def is_healthy() -> bool:
+        return (await get(server, "/healthz")).json()["status"] == "ok"
+
+    async def names_the_router() -> bool:
+        return "1 of the node's routers" in (await get(server, "/healthz")).json().get("error", "")
+
+    config = f"fleet {{ routers: 2 }}\n{jetstream}"
+    async with running_server(ServerKind.NATSFLEET, config=config, monitoring=True) as server:
+        async with connect_to_each_router(server, routers=2):
+            await eventually(is_healthy, within_s=TIMEOUT_S)
+        second = server.role_pid("nf-router-2")
+        os.kill(second, signal.SIGSTOP)
+        try:
+            await eventually(names_the_router, within_s=TIMEOUT_S)
+            assert (await get(server, "/healthz?js-enabled-only=true")).json()["status"] == "ok"
+        finally:
+            os.kill(second, signal.SIGCONT)
+        await eventually(is_healthy, within_s=TIMEOUT_S)
 
 
 @pytest.mark.parametrize(("routers", "killed"), [(1, "nf-router"), (2, "nf-router"), (2, "nf-router-2")])

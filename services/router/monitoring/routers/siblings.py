@@ -25,6 +25,8 @@ from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
 QUERY_TIMEOUT_S: Final = 1.5
 POLL_S: Final = 1.0
 """Refresh interval for the sibling counters used in system events."""
+UNANSWERED_POLLS_MAX: Final = 2
+"""A sibling counts as silent after this many polls in a row without a report, which take 5 s."""
 
 
 class ClusterView(msgspec.Struct, tag=True):
@@ -109,6 +111,9 @@ class Siblings:
         self._on_cluster = on_cluster
         self._log = log
         self._counters: dict[int, Counters] = {}
+        self._unheard: set[int] = set()
+        """The siblings that have sent no report since the last poll ended."""
+        self._unanswered_polls: dict[int, int] = {}
         self._view: ClusterView | None = None
         self._forwards_api = False
         self._is_serving = False
@@ -125,6 +130,10 @@ class Siblings:
     def links(self) -> Collection[int]:
         """Return the connection IDs of the links to the siblings."""
         return self._counters.keys()
+
+    def count_silent(self) -> int:
+        """Return how many siblings have stopped answering. Only the router that polls them knows that."""
+        return sum(count >= UNANSWERED_POLLS_MAX for count in self._unanswered_polls.values())
 
     def announce(self, advertised: AdvertisedCluster) -> None:
         """Broadcast the advertised cluster to the siblings."""
@@ -170,11 +179,14 @@ class Siblings:
             self._engine.send_to_peer(link, info_line(query))
             await replies.next()
 
-    async def poll(self) -> None:
-        """Refresh the counters periodically until cancelled."""
+    async def poll(self, on_polled: Callable[[int], None]) -> None:
+        """Refresh the counters periodically until cancelled. `on_polled` receives the number of silent siblings."""
         while True:
             await trio.sleep(POLL_S)
             await self.query(Query())
+            self._unanswered_polls = {cid: self._unanswered_polls.get(cid, 0) + 1 for cid in self._unheard}
+            self._unheard = set(self._counters)
+            on_polled(self.count_silent())
 
     def _broadcast(self, message: msgspec.Struct) -> None:
         for cid in self._counters:
@@ -205,6 +217,7 @@ class Siblings:
                 self._engine.send_to_peer(cid, info_line(self._report(query)))
             case Report() as report:
                 self._counters[cid] = report.counters
+                self._unheard.discard(cid)
                 self._queries.deliver(report.id, report.answer)
             case CountsChanged() as counts if self.listener is not None:
                 self.listener.on_sibling_counts(cid, counts)
@@ -213,5 +226,6 @@ class Siblings:
 
     def on_close(self, cid: int) -> None:
         del self._counters[cid]
+        self._unheard.discard(cid)
         if self.listener is not None:
             self.listener.on_sibling_closed(cid)
