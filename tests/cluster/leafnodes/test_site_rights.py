@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import itertools
 import json
@@ -14,6 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from services.router.edge.settings import store as settings
 from services.shared.system.enrolment import ENDPOINT, AddSite, hash_secret
 from services.shared.wire import edge
 from tests.kit import site_matrix as matrix
@@ -33,6 +35,8 @@ BATCH = 200
 JOBS = 40
 SYSTEM = "accounts { SYS { users: [{ user: sys, password: sys }] } }\nsystem_account: SYS\n"
 SHARED = {"name": SITE, "domain": SITE, "cluster": SITE, "user": "shared", "pass": "shared"}
+OWN_RECORD = f"{settings.PREFIX}report.{SITE}"
+"""The hub rewrites its report about the site whenever that connects."""
 DONE = f"sites.{SITE}.done"
 BUSY = (f"$EDGE.{NEIGHBOUR}.>", f"$JS.{NEIGHBOUR}.>", "$JS.API.>", "$JS.hub.>", "$SYS.>", "$KV.>", "$EDGE_SITES.>")
 """Others use these while the matrix runs, so only the mark tells a message of the site from theirs."""
@@ -140,14 +144,22 @@ async def read_state(js: JetStreamClient) -> dict[str, Any]:
     for info in (await js.api("STREAM.LIST"))["streams"]:
         name, last = info["config"]["name"], info["state"]["last_seq"]
         state[f"stream {name}"] = info["config"], info["created"]
-        # The site may add to its copy, and to the stream that it shares.
-        if name not in (f"EVENTS_{SITE}", "REPORTS"):
+        # The site may add to its copy, and to the stream that it shares. The hub adds its report about the site.
+        if name not in (f"EVENTS_{SITE}", "REPORTS", settings.STREAM):
             state[f"sequences of {name}"] = info["state"]["first_seq"], last
+        details = await js.try_api(f"STREAM.INFO.{name}", subjects_filter=">", within_s=30)
+        listed = await js.try_api(f"CONSUMER.LIST.{name}", within_s=30)
+        if not details or not listed:
+            # The API may still be working through the requests of a site that has the right to delete streams.
+            state[f"loss of {name}"] = object()  # It equals nothing, so it always counts as a change.
+            continue
         if name != f"EVENTS_{SITE}":
-            for subject in (await js.api(f"STREAM.INFO.{name}", subjects_filter=">"))["state"].get("subjects") or ():
-                if subject != matrix.REPORT:
+            for subject in details["state"].get("subjects") or ():
+                if subject == OWN_RECORD:
+                    state |= await find_marks(js, name, subject)
+                elif subject != matrix.REPORT:
                     state[f"messages on {subject} in {name}"] = await read_messages(js, name, subject)
-        consumers = (await js.api(f"CONSUMER.LIST.{name}"))["consumers"]
+        consumers = listed["consumers"]
         if name == "KV_settings":
             consumers.append(await js.try_api(f"CONSUMER.INFO.{name}.{edge.format_mirror_consumer(NEIGHBOUR)}"))
         for each in filter(None, consumers):
@@ -168,6 +180,16 @@ async def read_messages(js: JetStreamClient, stream: str, subject: str) -> list[
     return found
 
 
+async def find_marks(js: JetStreamClient, stream: str, subject: str) -> dict[str, bytes]:
+    """Return the messages on a subject that the site has sent."""
+    marked = {}
+    for message in await read_messages(js, stream, subject):
+        content = base64.b64decode(message.get("hdrs", "")) + base64.b64decode(message.get("data", ""))
+        if MARK.encode() in content:
+            marked[f"message {message['seq']} in {stream}"] = content
+    return marked
+
+
 class Scene:
     """A hub with its own applications, and the real site `north` at its last node. The scripted site dials the first."""
 
@@ -184,6 +206,10 @@ class Scene:
         self.center = await self._stack.enter_async_context(jetstream_client(self.nodes[len(self.nodes) // 2]))
         self.north = await self._stack.enter_async_context(jetstream_client(neighbour))
         await self._create_streams()
+        report = f"{settings.PREFIX}report.{NEIGHBOUR}"
+        await eventually(
+            lambda: self.center.try_api(f"STREAM.MSG.GET.{settings.STREAM}", last_by_subj=report), what=report
+        )
         self.witnesses = [await self.subscribe(node, *matrix.TARGETS) for node in (*self.nodes, neighbour)]
         self.observer = await self.subscribe(self.nodes[-1], *BUSY)
         self.workers = [await self.subscribe(node, "jobs.run workers") for node in self.nodes]
@@ -280,6 +306,8 @@ class Scene:
         subjects = [*matrix.list_foreign_subjects(), "$JS.API.STREAM.DELETE.ORDERS", f"events.{SITE}.door"]
         self.cases += len(subjects)
         answered, served = set(), set()
+        # The hub hardly asks a site that has not announced its API, and a new login has ended the matrix's subscriptions.
+        await self.site.send([f"LS+ $JS.{SITE}.API.>\r\n".encode()])
 
         async def deliver() -> str:
             request = await self.site.expect(CONSUMER_REQUEST)
