@@ -12,8 +12,10 @@ from msgspec import Struct
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.declarations.changes import (
     DeclarationError,
+    Update,
     find_obstacle,
     find_template_obstacle,
+    plan_protection,
     plan_update,
 )
 from services.jetstream_node.declarations.checks import DeclaredStream, check_declarations, digest_declarations
@@ -241,13 +243,23 @@ class DeclarationApplier:
         def build_request(config: StreamConfig) -> Request:
             return Request(account=account, args=(name,), body=encode_struct(config), now_ns=time.time_ns())
 
-        if (stream := account.find_stream(name)) is None:
-            await self._api.streams.create(build_request(declared.config))
-            log.info(f"JetStream has created the declared stream '{account.name} > {name}'", About(account.name, name))
-        elif update := plan_update(declared, stream, account, self._core.settings.options.limits):
+        async def apply_update(update: Update | None) -> None:
+            if update is None:
+                return
             await self._api.streams.update(build_request(update.config))
             text = f"JetStream has updated the declared stream '{account.name} > {name}': {', '.join(update.fields)}"
             log.info(text, About(account.name, name))
+
+        if (stream := account.find_stream(name)) is None:
+            await self._api.streams.create(build_request(declared.config))
+            log.info(f"JetStream has created the declared stream '{account.name} > {name}'", About(account.name, name))
+            return
+        try:
+            planned = plan_update(declared, stream, account, self._core.settings.options.limits)
+        except (DeclarationError, ApiError):
+            await apply_update(plan_protection(declared, stream))
+            raise
+        await apply_update(planned)
 
     def _is_reported(self, reason: str, *, besides: StreamName) -> bool:
         return any(each.reason == reason for name, each in self._unapplied.items() if name != besides)

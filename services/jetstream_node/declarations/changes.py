@@ -19,6 +19,7 @@ from services.jetstream_node.streams.validation import normalize_config, validat
 from services.shared.config.copy_rules import keep_earlier_subjects
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers
+from services.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
 from services.shared.wire.times import format_go_duration
 
 _LIMITS: Final = ("max_age", "max_msgs", "max_bytes", "max_msgs_per_subject")
@@ -61,6 +62,22 @@ def plan_update(declared: DeclaredStream, stream: Stream, account: Account, limi
             "or make this change yourself, for example with `nats stream edit`"
         )
     return Update(wanted, fields)
+
+
+def plan_protection(declared: DeclaredStream, stream: Stream) -> Update | None:
+    """Return the update that makes the stream keep its unsent messages as declared, and changes nothing else.
+
+    A stream gets it even if the rest of its declaration is refused, because it would otherwise lose messages.
+    """
+    old, metadata = stream.config, declared.config.metadata
+    if is_staged(old) or stream.assignment.restorer:
+        return None
+    if not metadata.get(COPY_KEY) or metadata.get(UNSENT_KEY) == "drop":
+        return None
+    keys = {key: metadata[key] for key in (COPY_KEY, UNSENT_KEY) if key in metadata}
+    if keys.items() <= old.metadata.items():
+        return None
+    return Update(replace(old, metadata=old.metadata | keys), ["metadata"])
 
 
 def list_losses(old: StreamConfig, new: StreamConfig) -> Iterator[str]:
