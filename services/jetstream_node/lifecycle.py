@@ -294,7 +294,7 @@ class JetStreamNode:
         elif core.settings.is_enrolled_site:
             from services.jetstream_node.site_upgrade import finalize_once_confirmed  # Lazy import: only for a site.
 
-            core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once the hub copies a stream")
+            core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once it works with its hub")
             nursery.start_soon(finalize_once_confirmed, maintenance, core.registry, core.store)
         else:
             core.resources.log.warn(

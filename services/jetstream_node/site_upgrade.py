@@ -8,18 +8,20 @@ from typing import Final
 from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.registry import Registry, Stream
 from services.shared.engine import queries
 from services.shared.process.ticks import wait_for_tick
-from services.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
+from services.shared.wire.edge import MIRROR_API
+from services.shared.wire.jetstream_values import COPY_KEY
 
 CHECK_INTERVAL_S: Final = 5.0
 
 
 async def finalize_once_confirmed(maintenance: Maintenance, registry: Registry, store: WorkerClient) -> None:
-    """Wait until the hub confirms a stream that is to keep its unsent messages, which takes the newest format.
+    """Wait until an upgraded hub confirms a stream or feeds a mirror.
 
-    A site that cannot reach its hub with this release can thus still be rolled back.
+    Keeping unsent messages and following a bucket's removals take the newest format. A site that cannot reach its hub
+    with this release can still be rolled back.
     """
     while not await _has_confirmation(registry, store):
         await wait_for_tick(CHECK_INTERVAL_S)
@@ -27,11 +29,23 @@ async def finalize_once_confirmed(maintenance: Maintenance, registry: Registry, 
 
 
 async def _has_confirmation(registry: Registry, store: WorkerClient) -> bool:
-    for group, (_, stream) in list(registry.by_group.items()):
-        metadata = stream.config.metadata
-        if metadata.get(COPY_KEY) and metadata.get(UNSENT_KEY) != "drop":
-            with suppress(ApiError):  # deleted concurrently
-                copy = (await store.query(group, queries.InfoRequest(at_once=True))).copy
-                if copy and copy.confirmed_seq is not None:
-                    return True
+    for _, stream in list(registry.by_group.values()):
+        with suppress(ApiError):  # deleted concurrently
+            if await _is_confirmed(stream, store) or await _is_fed(stream, store):
+                return True
     return False
+
+
+async def _is_confirmed(stream: Stream, store: WorkerClient) -> bool:
+    if not stream.config.metadata.get(COPY_KEY):
+        return False
+    copy = (await store.query(stream.group, queries.InfoRequest(at_once=True))).copy
+    return copy is not None and copy.confirmed_seq is not None
+
+
+async def _is_fed(stream: Stream, store: WorkerClient) -> bool:
+    """Only the template of an upgraded hub gives a mirror the key, with an empty name."""
+    mirror = stream.config.mirror
+    if mirror is None or mirror.external.api != MIRROR_API or COPY_KEY not in stream.config.metadata:
+        return False
+    return any(view.active >= 0 for view in await store.query(stream.group, queries.Sources()))

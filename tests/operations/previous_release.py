@@ -30,6 +30,9 @@ from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.test_route_password import add_route_password
 from tests.operations.workload import Workload, run_under_load
 
+RELEASE_SITE_FLAGS = "feature_flags { js_ack_fc_v2: true }\n"
+"""The release's `edge join` writes this into a site's files, and that of this build does not."""
+
 
 @pytest.fixture
 def release():
@@ -112,7 +115,7 @@ async def test_site_of_the_release_works_with_this_hub_and_finalizes_itself_afte
         async with jetstream_client(fleet["n1"]) as center:
             await center.wait_for_messages("EVENTS_shop", count)
 
-    fleet.start("shop", config, build=release)
+    fleet.start("shop", config + RELEASE_SITE_FLAGS, build=release)
     await send_event(1)
     await wait_for_copy(1)
     assert not re.search(r"\[(ERR|FTL)\]|has not applied", fleet["shop"].log_text())
@@ -120,13 +123,34 @@ async def test_site_of_the_release_works_with_this_hub_and_finalizes_itself_afte
     fleet.kill("n1")
     fleet.start("shop", config)
     await send_event(2)
-    fleet.start("shop", config, build=release)  # It has not reached its hub, so it can go back.
+    fleet.start("shop", config + RELEASE_SITE_FLAGS, build=release)  # It has not reached its hub, so it can go back.
     await send_event(3)
 
     fleet.restart("n1")
     fleet.start("shop", config)
     await wait_for_copy(3)
     await eventually(lambda: read_store_format(store) == STORE_FORMAT_MAX, within_s=30)
+
+
+@pytest.mark.parametrize(
+    ("stream", "template"),
+    [
+        ("KV_settings", "buckets { settings { mirror { name: settings }, hub {} } }"),
+        ("LOGS", "streams { LOGS { subjects: [logs], unsent: drop, hub {} } }"),
+    ],
+    ids=["mirror", "dropping"],
+)
+async def test_site_that_keeps_no_unsent_messages_finalizes_itself(fleet, release, stream, template):
+    hub = await EdgeHub(fleet, edge=template).wait_ready()
+    await hub.join((await hub.add("shop"))["token"])
+    config, store = hub.format_site_config("shop"), fleet.folder / "shop"
+    fleet.start("shop", config + RELEASE_SITE_FLAGS, build=release)
+    async with jetstream_client(fleet["shop"]) as shop:
+        await shop.wait_for_messages(stream, 0)
+    assert not re.search(r"\[(ERR|FTL)\]|has not applied", fleet["shop"].log_text())
+
+    fleet.start("shop", config)
+    await eventually(lambda: read_store_format(store) == STORE_FORMAT_MAX, within_s=20)
 
 
 async def test_cluster_with_idle_streams_upgrades_and_rolls_back(fleet, release):

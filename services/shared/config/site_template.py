@@ -75,6 +75,7 @@ def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
         if each.origin:
             mirror = next(parse_json(field.json) for field in declaration.fields if field.name == "mirror")
             declaration = set_field(declaration, "mirror", mirror | {"external": external})
+            declaration = _name_no_copy(declaration)
         elif not declaration.is_bucket:
             declaration = _name_copy(each, site)
         streams.append(declaration)
@@ -102,14 +103,28 @@ def _format_copy_name(stream: SiteStream, site: str) -> str:
 
 
 def _name_copy(stream: SiteStream, site: str) -> StreamDeclaration:
-    """A declaration only adds to a stream's metadata, so an empty name withdraws an earlier one."""
-    metadata = parse_json(next((field.json for field in stream.site.fields if field.name == "metadata"), b"{}"))
+    if stream.hub is None:
+        return _name_no_copy(stream.site)
+    metadata = _read_metadata(stream.site)
     if not isinstance(metadata, dict):
         return stream.site  # The check of the declaration refuses it.
-    if stream.hub is None:
-        return set_field(stream.site, "metadata", {COPY_KEY: ""} | metadata)
     keys = {COPY_KEY: _format_copy_name(stream, site), UNSENT_KEY: stream.unsent}
     return set_field(stream.site, "metadata", metadata | keys)
+
+
+def _name_no_copy(declaration: StreamDeclaration) -> StreamDeclaration:
+    """A declaration only adds to a stream's metadata, so an empty name withdraws an earlier one.
+
+    The key also shows the site that its hub is later than release 1.2.0.
+    """
+    metadata = _read_metadata(declaration)
+    if not isinstance(metadata, dict):
+        return declaration  # The check of the declaration refuses it.
+    return set_field(declaration, "metadata", {COPY_KEY: ""} | metadata)
+
+
+def _read_metadata(declaration: StreamDeclaration) -> object:
+    return parse_json(next((field.json for field in declaration.fields if field.name == "metadata"), b"{}"))
 
 
 def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:

@@ -45,7 +45,8 @@ def test_site_reads_the_template_as_the_hub_has_declared_it():
     events, prices, settings = (each.config for each in check_declarations(site.fleet.declarations, site))
     assert (events.name, events.subjects, events.max_age) == ("Events", ["e.007.>"], 3 * HOUR // 2)
     assert (events.duplicate_window, events.max_bytes) == (1_500_000_000, 2048)
-    assert (prices.mirror.filter_subject, prices.metadata) == ("p.007", {"Note": '"$x" {} #'})
+    assert prices.mirror.filter_subject == "p.007"
+    assert prices.metadata == {"Note": '"$x" {} #', "natsfleet-edge.copy": ""}
     assert (settings.name, settings.mirror.name, settings.max_msgs_per_subject) == ("KV_settings", "KV_central", 3)
     assert (settings.mirror.external.api, settings.mirror.external.deliver) == ("$JS.EDGE.API", "$EDGE.007.down")
     assert site.fleet.client_token == "", "a hub sets nothing but declarations"
