@@ -105,11 +105,11 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
     stream = SimpleNamespace(name="S", consumers={}, config=assignment.config)
     machine: Any = SimpleNamespace(by_group={GROUP: assignment}, removed={})
     registry: Any = SimpleNamespace(
-        by_group={GROUP: (SimpleNamespace(name="A", is_removed=False, limits=AccountJetStream()), stream)},
+        by_group={GROUP: (SimpleNamespace(name="A", number=1, is_removed=False, limits=AccountJetStream()), stream)},
         find_account={}.get,
     )
     lifecycle: Any = SimpleNamespace(serve=make_recorder("serve"), stop_serving=make_recorder("stop_serving"))
-    store: Any = SimpleNamespace(open=make_recorder("open"))
+    store: Any = SimpleNamespace(open=make_recorder("open"), subscribe=Mock())
     coordinator = SimpleNamespace(on_leadership_change=make_recorder("leadership_change"))
     reconciler = Reconciler(
         machine,
