@@ -1,8 +1,6 @@
 """A copy that is deleted leaves no durable consumer behind, for which its origin would keep messages."""
 
-import trio
-
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.simulator.scenarios import simulated, simulated_cluster
 
 OUTAGE_S = 100
@@ -25,7 +23,7 @@ async def test_consumer_is_deleted_once_its_origin_returns():
             await eventually(count_messages, within_s=30, poll_s=0.5)
             with cluster.isolate(host):
                 await eventually(lambda: admin.try_api("STREAM.DELETE.COPY", within_s=20), within_s=60)
-                await trio.sleep(OUTAGE_S)
+                await pace(OUTAGE_S, why="the outage outlasts the first attempts to delete the consumer")
 
             async def has_no_consumer():
                 return (await admin.try_api("STREAM.INFO.JOBS")).get("state", {}).get("consumer_count") == 0
