@@ -37,12 +37,12 @@ async def test_a_start_and_a_reload_open_one_batch_per_turn():
         opened.append((turns.count, assignment.group))
         raise ApiError(ErrorCode.STREAM_CREATE_FAILED, "damaged")
 
-    account = SimpleNamespace(name="A", is_removed=False, limits=object())
+    account = SimpleNamespace(name="A", number=1, is_removed=False, limits=object())
     stream = SimpleNamespace(name="S", config=machine.by_group[GROUPS[0]].config)
     reconciler = Reconciler(
         machine,
         SimpleNamespace(by_group=dict.fromkeys(GROUPS, (account, stream))),
-        SimpleNamespace(open=fail_to_open),
+        SimpleNamespace(open=fail_to_open, subscribe=lambda subscriptions: None),
         lifecycle=None,
         claims=SimpleNamespace(is_enabled=False),
         swaps=SimpleNamespace(),
