@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.jetstream_node.meta.bootstrap import new_meta_id
+from services.jetstream_node.storage.default_limit import DEFAULT_LIMIT_FRACTION, is_nearly_full, measure_default_limit
 from services.jetstream_node.storage.directory import (
     DIRECTORY,
     check_foreign_streams,
@@ -19,7 +20,6 @@ from services.jetstream_node.storage.directory import (
     lock_store,
     lock_temporary_store,
     temporary_store_dir,
-    usable_bytes,
 )
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.key_files import read_keys
@@ -47,8 +47,6 @@ INDEX_BYTES_MAX: Final = 64 << 20
 """The indexes of about five million messages."""
 BACKLOG_BYTES_MAX: Final = 256 << 20
 _BACKLOG_MESSAGES_MIN: Final = 4
-DEFAULT_LIMIT_FRACTION: Final = 0.75
-"""Fraction of memory and disk that streams may use if no limit is configured."""
 AUTOMATIC_WORKERS_MAX: Final = 8
 """With more stream workers, the first worker and the router's forwarding thread are the limit.
 
@@ -103,6 +101,7 @@ class NodeResources(Struct, frozen=True, kw_only=True):
     random_bytes: Callable[[int], bytes]
     memory_bytes: int
     file_bytes: int
+    started_on_full_disk: bool
     memory_budget: MemoryBudget
     lock_fd: int
 
@@ -135,7 +134,8 @@ def open_resources(
         check_foreign_streams(directory, is_configured=False, report=log.error)
     if (mount := read_mount(lock_fd)) is not None and (unmet := describe_limits(mount)):
         log.warn(f"JetStream: the store {directory} is on {mount.kind}: {unmet}")
-    disk_bytes = usable_bytes(directory)
+    has_full_disk = is_nearly_full(directory)
+    file_bytes = measure_default_limit(directory)
     numbers = AccountNumbers()
     # "routes" makes the engine advertise its subscriptions. Its only peer is the router.
     limits = replace(
@@ -180,7 +180,8 @@ def open_resources(
         keys=keys,
         random_bytes=random_bytes,
         memory_bytes=int(host_memory_bytes * DEFAULT_LIMIT_FRACTION),
-        file_bytes=int(disk_bytes * DEFAULT_LIMIT_FRACTION),
+        file_bytes=file_bytes,
+        started_on_full_disk=has_full_disk,
         memory_budget=memory_budget,
         lock_fd=lock_fd,
     )

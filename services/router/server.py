@@ -310,9 +310,23 @@ class Router:
                 self._core, self._config, handler, peers, self._nursery, lookup=self._lookup, port=port
             )
             self._site_settings = SettingsService(
-                self._core, self._config, self._edge, service, peers, list_routed=self._list_routed
+                self._core,
+                self._config,
+                self._edge,
+                service,
+                peers,
+                list_routed=self._list_routed,
+                reload_leafnodes=self._reload_leafnodes,
             )
             self._site_settings.start(self._nursery)
+
+    def _choose_leaf_options(self, options: Options) -> Options:
+        """A hub holds back a certificate that would lock its sites out."""
+        return options if self._site_settings is None else self._site_settings.certificates.choose(options)
+
+    def _reload_leafnodes(self) -> None:
+        options = self._choose_leaf_options(self._config.options)
+        self._leafnodes.apply(self._leafnodes.prepare(options, self._config.directory, self._ocsp.checks_for))
 
     def _list_routed(self) -> set[str]:
         return {peer.info.server_id for peer in self._cluster.peers()}
@@ -399,7 +413,8 @@ class Router:
                 self._listeners.prepare(options),
                 self._cluster.prepare(options, self._ocsp.checks_for),
             )
-            leaf_config = self._leafnodes.prepare(options, config.directory, self._ocsp.checks_for)
+            leaf_options = self._choose_leaf_options(options)
+            leaf_config = self._leafnodes.prepare(leaf_options, config.directory, self._ocsp.checks_for)
             ocsp, issuers = self._ocsp.prepare(options), _prepare_issuers(options)
         except ValueError as error:
             self._core.log.error(f"Failed to apply the new configuration: {error}")

@@ -69,6 +69,14 @@ class ManagingHub(EdgeHub):
         self.reload(EDGE)
         return authority
 
+    def replace_ca_and_certificate(self) -> None:
+        """Put a new CA in place of the `ca_file`'s, and reload with a certificate of that CA."""
+        (directory := self.fleet.folder / "next-ca").mkdir()
+        authority = CertificateAuthority(directory, name="next")
+        self.fleet.authority.ca_file.write_text(authority.ca_file.read_text())
+        self._certificate = authority.issue_server()
+        self.reload(EDGE)
+
     def restart_with_certificate(self, authority: CertificateAuthority, **names: Any) -> None:
         self._certificate = authority.issue("renewed", subject=[("CN", "hub")], **names)
         for name in self.names:

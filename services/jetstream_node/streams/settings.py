@@ -17,7 +17,7 @@ class NodeSettings:
         self.options = options.jetstream
         """The `jetstream` block as of the last reload. The final attributes keep their values until a restart."""
         self._default_memory_bytes = memory_bytes
-        self._default_file_bytes = file_bytes
+        self.default_file_bytes = file_bytes
         self.auto_finalize: Final = options.fleet.auto_finalize
         self.is_enrolled_site: Final = bool(options.fleet.template_file)
         self.allows_sync_intervals: Final = options.fleet.stream_sync_intervals
@@ -39,4 +39,4 @@ class NodeSettings:
     @property
     def file_bytes(self) -> int:
         """The limit for all file streams on this node."""
-        return self.options.max_file_bytes if self.options.max_file_bytes >= 0 else self._default_file_bytes
+        return self.options.max_file_bytes if self.options.max_file_bytes >= 0 else self.default_file_bytes

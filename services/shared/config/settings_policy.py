@@ -16,6 +16,7 @@ from services.shared.config.schema.merging import merge_blocks
 from services.shared.config.schema.top_level import build_options
 from services.shared.config.syntax.parser import parse
 from services.shared.config.syntax.values import ConfigMap, Data, Value
+from services.shared.identity.passwords import is_bcrypt
 from services.shared.wire.quote import quote
 from services.shared.wire.site_settings import SettingsText
 
@@ -39,6 +40,7 @@ _JETSTREAM_OPTIONS: Final = ("max_memory_store", "max_mem_store", "max_mem", "ma
 _ACCOUNT_OPTIONS: Final = ("users",)
 _LOG_FILE_OPTIONS: Final = ("log_file", "logfile")
 _TLS_FILE_OPTIONS: Final = ("cert_file", "key_file", "ca_file")
+_SECRET_OPTIONS: Final = ("password", "pass", "token")
 
 
 def parse_settings(settings: SettingsText, *, directory: str) -> ConfigMap:
@@ -70,6 +72,7 @@ def check_settings(settings: SettingsText) -> None:
     """Make the checks that need neither a site's files nor its own options. Raise ConfigError."""
     config = parse_settings(settings, directory=".")
     for block in list(_list_blocks(config, visited=set())):
+        _check_secrets(block)
         for key in [key for key in block if key.lower() == "tls"]:
             del block[key]
     _, diagnostics = build_options(
@@ -77,6 +80,15 @@ def check_settings(settings: SettingsText) -> None:
     )
     if (found := diagnostics.to_error()) is not None and found.errors:
         raise ValidationError("; ".join(found.errors))
+
+
+def _check_secrets(block: ConfigMap) -> None:
+    for key, value in block.items():
+        if key.lower() in _SECRET_OPTIONS and isinstance(value.data, str) and value.data and not is_bcrypt(value.data):
+            raise ValidationError(
+                f"{value.at}: {key} must be a bcrypt hash, as `nats server passwd` prints it, because the users of "
+                "the sites' account can read these settings at the hub"
+            )
 
 
 def _refuse_file(path: str) -> NoReturn:

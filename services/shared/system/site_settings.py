@@ -5,6 +5,7 @@ The JSON keys of `Layer`, `Rollout` and `ServerReport` are stored (docs/formats.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
@@ -27,6 +28,7 @@ TEXT_BYTES_MAX: Final = 32 << 10
 PARALLEL_DEFAULT: Final = 10
 PARALLEL_MAX: Final = 1000
 ALL_SITES: Final = "all sites"
+NAMES_SHOWN_MAX: Final = 50
 
 _Parallel: TypeAlias = Annotated[int, Meta(ge=1, le=PARALLEL_MAX)]
 Standing: TypeAlias = Literal["reverted", "refused", "postponed", "trying", "pending", "unknown", "unable", "current"]
@@ -37,6 +39,12 @@ def format_scope(*, group: str = "", site: str = "") -> str:
     if site:
         return f"site {site}"
     return f"group {group}" if group else ALL_SITES
+
+
+def format_names(names: Iterable[object]) -> str:
+    texts = sorted(map(str, names))
+    more = len(texts) - NAMES_SHOWN_MAX
+    return ", ".join(texts[:NAMES_SHOWN_MAX]) + (f" and {more:,} more" if more > 0 else "")
 
 
 def list_scopes(*, group: str, site: str) -> list[str]:
@@ -92,6 +100,8 @@ class Rollout(Struct, frozen=True, kw_only=True):
     confirm_s: ConfirmSeconds
     started_s: float
     progress: Progress
+    lost_revision: int = 0
+    """The revisions up to this one were in a stream that the hub has lost. Sites may still have them."""
 
     @property
     def goal(self) -> Layer:

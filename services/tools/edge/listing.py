@@ -18,13 +18,14 @@ from services.shared.system.site_settings import (
     ReadSiteLog,
     ServerView,
     SettingsResponse,
+    format_names,
     format_standing,
 )
 from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.edge.hub import read_connected, read_records
 from services.tools.edge.overview import Site, join_sites
-from services.tools.edge.settings_client import ask_settings, format_names, format_table, format_time
+from services.tools.edge.settings_client import ask_settings, format_table, format_time
 from services.tools.edge.site_cluster import describe_links
 from services.tools.edge.trust import assess_trust
 

@@ -24,13 +24,14 @@ from services.shared.system.site_settings import (
     SettingsResponse,
     StartRollout,
     UpdateRollout,
+    format_names,
 )
 from services.shared.wire.plurals import counted
 from services.tools.command import progress
 from services.tools.edge.hub import read_records
 from services.tools.edge.overview import Site, join_sites
 from services.tools.edge.rollout_order import Outcome, choose_batch, judge_released
-from services.tools.edge.settings_client import ask_settings, format_names
+from services.tools.edge.settings_client import ask_settings
 
 POLL_S: Final = 0.25
 RETURN_MARGIN_S: Final = 60

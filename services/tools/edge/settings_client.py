@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
@@ -14,7 +14,6 @@ from services.shared.system.site_settings import ENDPOINT, RESPONSE_BYTES_MAX, S
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 TIMEOUT_S: Final = 30.0
-NAMES_SHOWN_MAX: Final = 50
 
 
 async def ask_settings(client: Client, request: SettingsRequest) -> SettingsResponse:
@@ -25,6 +24,11 @@ async def ask_settings(client: Client, request: SettingsRequest) -> SettingsResp
         reply = await client.request(subject, msgspec.json.encode(request), timeout_s=TIMEOUT_S)
         response = decode_json(reply.payload, SettingsResponse, bytes_max=RESPONSE_BYTES_MAX)
     except (RequestError, InvalidJsonError) as error:
+        if isinstance(error, RequestError) and error.may_have_arrived:
+            raise CommandError(
+                f"the node has not answered ({error}). If a rollout was running, `natsfleet edge rollout resume` "
+                "continues it at any node"
+            ) from None
         raise CommandError(
             f"the node does not answer requests about the settings of sites ({error}). It needs a release after 1.2.0, "
             "a leafnode port and `fleet { edge { ... } }`; run the command beside it, or as a user of the system account"
@@ -36,12 +40,6 @@ async def ask_settings(client: Client, request: SettingsRequest) -> SettingsResp
 
 def format_time(time_s: float) -> str:
     return datetime.fromtimestamp(int(time_s), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-
-
-def format_names(names: Iterable[object]) -> str:
-    texts = sorted(map(str, names))
-    more = len(texts) - NAMES_SHOWN_MAX
-    return ", ".join(texts[:NAMES_SHOWN_MAX]) + (f" and {more:,} more" if more > 0 else "")
 
 
 def format_table(rows: Sequence[Sequence[str]]) -> str:

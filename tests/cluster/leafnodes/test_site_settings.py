@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 
+import bcrypt
 import msgspec
 import pytest
 
@@ -22,6 +23,7 @@ from tests.kit.raw_client import raw_client
 from tests.kit.small_disks import fill, small_disk
 
 SYSTEM = "accounts { SYS { users: [{ user: sys, password: sys }] } }\nsystem_account: SYS\n"
+HASH = bcrypt.hashpw(b"secret", bcrypt.gensalt(4)).decode()
 
 
 async def test_rollout_stops_at_a_refusal_and_is_resumed_and_rolled_back(fleet: Deployment) -> None:
@@ -79,7 +81,7 @@ async def test_replacement_device_gets_the_settings_of_all_its_group_and_its_own
     hub = ManagingHub(fleet)
     await hub.add("shop", "--group", "shops")
     await hub.roll_out("max_payload: 1000\nlog_file: site.log")
-    await hub.roll_out("max_payload: 2000\nauthorization { user: till, password: secret }", "--group", "shops")
+    await hub.roll_out(f'max_payload: 2000\nauthorization {{ user: till, password: "{HASH}" }}', "--group", "shops")
     await hub.roll_out("max_payload: 9000", "--group", "pilot")
     assert (await hub.roll_out("max_payload: 3000", "--site", "shop"))["sites"] == {"offline": ["shop"]}
     assert (await hub.run("rollout", "show", "--group", "pilot"))["text"] == "max_payload: 9000"
@@ -109,6 +111,47 @@ async def test_hub_names_the_site_that_lacks_a_new_ca_until_it_has_it(fleet: Dep
     await hub.until_rows(["away", "here"], state="connected", settings="current")
 
 
+async def test_reload_uses_a_certificate_of_another_ca_only_once_the_sites_trust_it(fleet: Deployment) -> None:
+    hub = ManagingHub(fleet)
+    await hub.enrol_all({"away": "shops", "gone": "shops", "here": "shops"})
+    fleet.kill("away")
+    fleet.kill("gone")
+
+    async def until_logged(text: str) -> None:
+        await eventually(lambda: text in fleet["n1"].log_text(), within_s=20)
+
+    # The CA and the certificate are replaced in one step, as cert-manager does it.
+    hub.replace_ca_and_certificate()
+    await until_logged("would lock out these edge sites: away, gone")
+    fleet.restart("away")
+    await hub.until_rows(["away", "here"], state="connected", settings="current")
+    assert "now uses its new certificate" not in fleet["n1"].log_text()
+
+    await hub.run("revoke", "gone")
+    await until_logged("now uses its new certificate")
+    (ca,) = (await hub.run("trust"))["cas"]
+    assert (ca["subject"], ca["trusting"]) == ("CN=next", ["away", "here"])
+    await hub.until_rows(["away", "here"], state="connected", settings="current")
+    assert "Reverted" not in fleet["here"].log_text()
+
+
+async def test_rollout_after_the_loss_of_the_stream_leaves_the_other_sites_alone(fleet: Deployment) -> None:
+    hub = ManagingHub(fleet)
+    await hub.enrol_all({"a": "pilot", "b": "shops"})
+    await hub.roll_out("max_payload: 2000")
+    async with jetstream_client(fleet["n1"]) as center:
+        await center.api("STREAM.PURGE.$EDGE_settings")
+
+    assert (await hub.roll_out("max_payload: 3000", "--site", "a"))["sites"] == {"done": ["a"]}
+    row = (await hub.read_rows())["b"]
+    assert (row["revision"], row["settings"]) == (1, "unknown")
+    assert (await hub.read_max_payload("a"), await hub.read_max_payload("b")) == (3000, 2000)
+
+    assert (await hub.roll_out("max_payload: 4000"))["sites"] == {"done": ["a", "b"]}
+    assert await hub.read_max_payload("b") == 4000
+    assert "settings of revision 0" not in fleet["b"].log_text()
+
+
 async def test_full_disk_postpones_settings_and_lets_the_site_start(fleet: Deployment) -> None:
     hub, directory = ManagingHub(fleet), fleet.folder / "shop"
     directory.mkdir()
@@ -120,10 +163,18 @@ async def test_full_disk_postpones_settings_and_lets_the_site_start(fleet: Deplo
         await hub.until_rows(["shop"], revision=1, settings="current")
 
         fleet.kill("shop")
-        fill(directory)
+        filler = fill(directory)
         await run_edge("join", "--dir", directory, "--no-start")
         fleet.restart("shop")
         assert await hub.read_max_payload("shop") == 2000
+
+        async def has_room() -> bool:
+            async with jetstream_client(fleet["shop"]) as shop:
+                response = await shop.api_unchecked("STREAM.CREATE.BIG", name="BIG", max_bytes=120 << 20)
+            return "error" not in response
+
+        filler.unlink()
+        await eventually(has_room, within_s=20)
         fleet.kill("shop")
 
 
@@ -136,6 +187,8 @@ async def test_hub_refuses_what_it_may_not_set_and_so_does_a_site(fleet: Deploym
         ("debug: true", "--group", "none"): 'no group "none"',
         ("debug: true", "--site", "none"): "no site none",
         ("", "--hub", "user:password@127.0.0.1:1"): "without credentials",
+        ("", "--hub", "hub1 hub2:7422"): "with commas",
+        ("authorization { users: [{ user: till, password: secret }] }",): "must be a bcrypt hash",
     }.items():
         assert cause in (await hub.roll_out(*arguments, fails=True))["error"]
     assert (await hub.run("rollout", "status"))["state"] == "none"

@@ -41,7 +41,7 @@ class Plan(Struct, frozen=True, kw_only=True):
             return ServerView(report, "unknown" if report.takes_settings else "unable")
         if state.trial:
             return ServerView(report, "trying")
-        if self.rollout is None and state.revision:
+        if self._has_lost_settings(report, state):
             # Sending it nothing keeps its users and listeners, if the hub has lost its stream by mistake.
             return ServerView(report, "unknown", "the hub has no record of the settings that the site has")
         offer, failure = self._build_offer(report, state), state.failure
@@ -57,6 +57,14 @@ class Plan(Struct, frozen=True, kw_only=True):
             return ServerView(report, "refused", reason)
         return ServerView(report, "pending")
 
+    def _has_lost_settings(self, report: ServerReport, state: SettingsState) -> bool:
+        """Return whether the hub has lost a server's settings, and no rollout has come to the server since."""
+        if self.rollout is None:
+            return state.revision > 0
+        if not 0 < state.revision <= self.rollout.lost_revision:
+            return False
+        return not any(layer.revision for layer in self._choose_layers(report, state))
+
     def _may_retry(self, report: ServerReport, failure: Failure) -> bool:
         """Settings that have failed are tried again only when a later attempt of a rollout comes to the server."""
         if self.rollout is None or failure.attempt == self.rollout.progress.attempt:
@@ -65,8 +73,7 @@ class Plan(Struct, frozen=True, kw_only=True):
 
     def _build_offer(self, report: ServerReport, state: SettingsState) -> Offer | None:
         """Return None if the server has what it should."""
-        scopes = list_scopes(group=report.group, site=report.name.site)
-        layers = [self._choose_layer(scope, report, state) for scope in scopes]
+        layers = self._choose_layers(report, state)
         settings = SiteSettings(
             revision=max(layer.revision for layer in layers),
             texts=[SettingsText(layer.scope, layer.text) for layer in layers if layer.text],
@@ -79,6 +86,10 @@ class Plan(Struct, frozen=True, kw_only=True):
         if self.rollout is None:
             return Offer(settings=settings)
         return Offer(settings=settings, attempt=self.rollout.progress.attempt, confirm_s=self.rollout.confirm_s)
+
+    def _choose_layers(self, report: ServerReport, state: SettingsState) -> list[Layer]:
+        scopes = list_scopes(group=report.group, site=report.name.site)
+        return [self._choose_layer(scope, report, state) for scope in scopes]
 
     def _choose_layer(self, scope: str, report: ServerReport, state: SettingsState) -> Layer:
         """Until a rollout is complete, a server that it has not released keeps the side of it that it has."""

@@ -1,4 +1,4 @@
-"""Reads the plan from the hub's stream and from the `ca_file` of its edge block."""
+"""Reads the plan from the hub's stream and from its CAs."""
 
 from __future__ import annotations
 
@@ -11,26 +11,21 @@ from services.router.edge.settings.plan import Plan
 from services.router.edge.settings.store import SettingsStore
 from services.router.edge.stream_provider import SiteAccount
 from services.shared.config.pem import parse_certificates
-from services.shared.files.site_ca import SiteCaError, read_site_ca
 from services.shared.system.site_settings import Rollout
-from services.shared.telemetry.log import Logger
 from services.shared.wire.site_settings import list_fingerprints
 
 
 class PlanReader:
     """Methods raise StoreError, or EnrolmentError if the sites have no account."""
 
-    def __init__(self, open_account: Callable[[], Awaitable[SiteAccount]], log: Logger) -> None:
+    def __init__(
+        self, open_account: Callable[[], Awaitable[SiteAccount]], read_cas: Callable[[], Awaitable[str]]
+    ) -> None:
         self._open_account = open_account
-        self._log = log
+        self._read_cas = read_cas
         self._store: SettingsStore | None = None
         self._plan = Plan()
-        self._is_ca_read = False
         self._lock = trio.StrictFIFOLock()
-
-    def on_reload(self) -> None:
-        """Like the other files of the configuration, the `ca_file` takes effect with a reload."""
-        self._is_ca_read = False
 
     async def open_store(self) -> SettingsStore:
         client = (await self._open_account()).client
@@ -43,23 +38,15 @@ class PlanReader:
         store = await self.open_store()
         rollout, seq = await store.read_rollout()
         async with self._lock:
-            if not self._is_ca_read:
-                await self._read_cas((await self._open_account()).edge.ca_file)
+            if (ca_pem := await self._read_cas()) != self._plan.ca_pem:
+                cas = list_fingerprints(parse_certificates(ca_pem.encode()))
+                self._plan = replace(self._plan, ca_pem=ca_pem, cas=cas)
             layers = self._plan.layers
             # Only the start of a rollout writes a layer.
             if _identify(rollout) != _identify(self._plan.rollout):
                 layers = await store.read_layers()
             self._plan = replace(self._plan, layers=layers, rollout=rollout, seq=seq)
             return self._plan
-
-    async def _read_cas(self, path: str) -> None:
-        self._is_ca_read = True
-        try:
-            ca_pem = await trio.to_thread.run_sync(read_site_ca, path) if path else ""
-        except SiteCaError as error:
-            self._log.error(f"The edge sites keep their CAs until the next reload: {error}")
-            ca_pem = ""
-        self._plan = replace(self._plan, ca_pem=ca_pem, cas=list_fingerprints(parse_certificates(ca_pem.encode())))
 
 
 def _identify(rollout: Rollout | None) -> tuple[int, float] | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -20,6 +21,7 @@ from services.shared.system.site_settings import (
     Layer,
     Progress,
     Rollout,
+    ServerReport,
     StartRollout,
     UpdateRollout,
     format_scope,
@@ -28,18 +30,27 @@ from services.shared.wire.quote import quote
 from services.shared.wire.site_settings import SettingsText
 
 URLS_MAX: Final = 64
+LOST_REVISIONS_MARGIN: Final = 1000
+"""A site that is away when the hub loses its stream may have a higher revision than the others."""
 _CHANGED: Final = "another command has changed the rollout; `natsfleet edge rollout status` shows it"
 
 
-async def start_rollout(request: StartRollout, plans: PlanReader, options: Options) -> None:
+async def start_rollout(
+    request: StartRollout,
+    plans: PlanReader,
+    options: Options,
+    *,
+    list_reports: Callable[[], Awaitable[list[ServerReport]]],
+) -> None:
     """Raise EnrolmentError or StoreError. The same change as that of a running rollout leaves it as it is."""
     plan, store = await plans.read(), await plans.open_store()
     scope, latest = format_scope(group=request.group, site=request.site), plan.rollout
     groups = _order_groups(request, plan, options)
     previous = plan.find_layer(scope)
+    lost_revision = _estimate_lost_revision(await list_reports()) if latest is None else latest.lost_revision
     layer = Layer(
         scope=scope,
-        revision=1 if latest is None else latest.layer.revision + 1,
+        revision=lost_revision + 1 if latest is None else latest.layer.revision + 1,
         text=previous.text if request.text is None else request.text,
         urls=previous.urls if request.urls is None else _complete_urls(request.urls, options),
     )
@@ -60,6 +71,7 @@ async def start_rollout(request: StartRollout, plans: PlanReader, options: Optio
         confirm_s=request.confirm_s,
         started_s=time.time(),
         progress=Progress(attempt=1 if latest is None else latest.progress.attempt + 1),
+        lost_revision=lost_revision,
     )
     await store.create()
     if latest is not None and not await store.keep_layer(latest.goal, rollout_seq=plan.seq):
@@ -76,6 +88,12 @@ async def update_rollout(request: UpdateRollout, plans: PlanReader) -> None:
         raise EnrolmentError(_CHANGED)
     if not await store.replace_rollout(replace(rollout, progress=request.progress), seq=seq):
         raise EnrolmentError(_CHANGED)
+
+
+def _estimate_lost_revision(reports: list[ServerReport]) -> int:
+    """Before the first rollout, a site has a revision only if the hub has lost its stream."""
+    highest = max((report.state.revision for report in reports if report.state is not None), default=0)
+    return highest + LOST_REVISIONS_MARGIN if highest else 0
 
 
 def _order_groups(request: StartRollout, plan: Plan, options: Options) -> list[str]:
@@ -100,6 +118,8 @@ def _complete_urls(addresses: list[str], options: Options) -> list[str]:
         raise EnrolmentError(str(error)) from None
     if len(urls) > URLS_MAX or any("@" in url for url in urls):
         raise EnrolmentError(f"give --hub up to {URLS_MAX} addresses, without credentials")
+    if any(" " in url.host for url in parsed):
+        raise EnrolmentError("separate the addresses of --hub with commas")
     if len({url.websocket for url in parsed}) > 1:
         raise EnrolmentError("a site cannot dial both WebSocket URLs and leafnode ports")
     return urls

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from services.router.edge.admin import EnrolmentError
 from services.router.edge.service import EdgeService
+from services.router.edge.settings.certificates import HubCertificates
 from services.router.edge.settings.delivery import SettingsDelivery
 from services.router.edge.settings.links import SiteLinks
 from services.router.edge.settings.plan_reader import PlanReader
@@ -36,6 +37,7 @@ from services.shared.system.site_settings import (
     SettingsResponse,
     StartRollout,
     UpdateRollout,
+    identify_device,
 )
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.wire.edge import find_name_error
@@ -45,7 +47,10 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
 class SettingsService:
-    """`list_routed` returns the IDs of the servers to which this one has a route."""
+    """`list_routed` returns the IDs of the servers to which this one has a route.
+
+    `reload_leafnodes` applies the options that `certificates` chooses to the leafnode port.
+    """
 
     def __init__(
         self,
@@ -56,12 +61,15 @@ class SettingsService:
         peers: PeerRequests,
         *,
         list_routed: Callable[[], set[str]],
+        reload_leafnodes: Callable[[], None],
     ) -> None:
         self._config = config
         self._edge = edge
         self._peers = peers
         self._log = log = core.log
-        self._plans = PlanReader(edge.open_account, log)
+        self._reload_leafnodes = reload_leafnodes
+        self.certificates = HubCertificates(config, log, list_reports=self._list_admitted, on_switch=self._on_switch)
+        self._plans = PlanReader(edge.open_account, self.certificates.read_cas)
         links = SiteLinks(leafnodes.connect_handler, core.engine, log)
         self._delivery = SettingsDelivery(links, self._plans, log)
         self._writer = ReportWriter(links, self._plans, log)
@@ -82,10 +90,24 @@ class SettingsService:
         peers.serve(subject, lambda request: nursery.start_soon(self._serve, request, name="settings request"))
         nursery.start_soon(self._delivery.run, name="site settings")
         nursery.start_soon(self._writer.run, name="site reports")
+        nursery.start_soon(self.certificates.run, name="hub certificate")
 
     def on_reload(self) -> None:
-        self._plans.on_reload()
+        self.certificates.on_reload()
         self._delivery.wake()
+
+    def _on_switch(self) -> None:
+        self._reload_leafnodes()
+        self._delivery.wake()
+
+    async def _list_admitted(self) -> list[ServerReport]:
+        """Leave out the devices that are known to be revoked or replaced."""
+        reports = list[ServerReport]()
+        for view in (await self._list_servers(ListServers())).servers:
+            record = self._edge.find_record(view.report.name.site)
+            if record is None or (not record.revoked_s and identify_device(record) == view.report.device):
+                reports.append(view.report)
+        return reports
 
     def _on_link_change(self, cid: int, report: ServerReport) -> None:
         self._delivery.on_change(cid, report)
@@ -112,7 +134,7 @@ class SettingsService:
                 plan = await self._plans.read()
                 return SettingsResponse(layer=plan.find_layer(request.scope), rollout=plan.rollout, seq=plan.seq)
             case StartRollout():
-                await start_rollout(request, self._plans, self._config.options)
+                await start_rollout(request, self._plans, self._config.options, list_reports=self._list_admitted)
             case UpdateRollout():
                 await update_rollout(request, self._plans)
             case _:

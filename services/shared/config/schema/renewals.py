@@ -87,6 +87,16 @@ def check_renewal(
             raise RenewalError(f"{path}: {error}") from None
 
 
+def is_verified_by(tls: TlsOptions, ca: bytes, *, at_s: int) -> bool:
+    """Return whether a client that trusts only `ca`, in DER, accepts a certificate of `tls` at that time."""
+    now = datetime.fromtimestamp(at_s, UTC)
+    for pair in tls.certificates:
+        chain = _read(tls, pair.cert_file)
+        if chain and now <= chain[0].signed.not_valid_after_utc and _build_paths(chain, _parse([ca]), now).is_trusted:
+            return True
+    return False
+
+
 def _is_same_block(old: TlsOptions, new: TlsOptions) -> bool:
     """Another path is a decision of the operator, and not a renewal."""
     return (old.certificates, old.ca_file) == (new.certificates, new.ca_file)

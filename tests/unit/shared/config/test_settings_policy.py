@@ -61,6 +61,22 @@ def test_hub_and_site_refuse(text: str, cause: str) -> None:
         load(text)
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "authorization { token: SECRET }",
+        "mqtt { port: 1883, authorization { user: till, Pass: SECRET } }",
+        "accounts { A { users: [{ user: till, password: SECRET }] } }",
+        "TILLS: SECRET\nauthorization { users: [{ user: till, password: $TILLS }] }",
+    ],
+)
+def test_hub_stores_a_secret_only_as_a_hash(text: str) -> None:
+    with pytest.raises(ConfigError, match="must be a bcrypt hash") as refusal:
+        check_settings(SettingsText("all sites", text.replace("SECRET", "hunter2")))
+    assert "hunter2" not in str(refusal.value)
+    check_settings(SettingsText("all sites", text.replace("SECRET", f'"$2a$11${"a" * 53}"')))
+
+
 def test_hub_accepts_files_that_only_the_site_has() -> None:
     text = "websocket { port: 8443, tls { cert_file: till.pem, key_file: till-key.pem } }"
     check_settings(SettingsText("all sites", text))
