@@ -50,3 +50,17 @@ async def test_running_node_is_removed_without_force_and_hands_over_its_only_rep
         await cluster.wait_caught_up("S", via="n1", count=1)
         await cluster.stop("n4")
         await js.wait_for_messages("S", 1)
+
+
+@simulated
+async def test_running_node_is_not_removed_while_no_other_can_take_its_only_replica():
+    async with (
+        simulated_cluster(count=4, more=ACCOUNTS, tags=TAGS) as cluster,
+        cluster.client("n1") as js,
+        cluster.client("n1", "sys") as system,
+    ):
+        await js.create_stream_when_ready("S", placement={"tags": ["last"]})
+        await js.publish("S.a")
+        refusal = await system.expect_api_error("SERVER.REMOVE", ErrorCode.PEER_REMAP_FAILED, peer="n4")
+        assert "no other online node can take 1 stream of n4: 'APP > S'" in refusal
+        await system.api("SERVER.REMOVE", peer="n4", force=True)

@@ -53,6 +53,7 @@ class StreamMover:
         self._selector = selector
         self._nodes = nodes
         self._rpc = rpc
+        self._registry = registry
         self._commits = MoveCommitter(assigner, selector, rpc, registry)
 
     async def measure(self) -> None:
@@ -179,6 +180,21 @@ class StreamMover:
             return self._selector.replace_peer(stream, node_id)
         except ApiError:
             return tuple(peer for peer in stream.assignment.peers if peer != node_id)
+
+    async def list_stranded(self, node_id: int) -> list[StreamAssignment]:
+        """Return the streams on a node that no other online node has or can take. The caller must not hold the lock."""
+        is_online = self._nodes.is_online
+        stranded = []
+        for group in self._list_hosted(node_id):
+            assignment = self._machine.by_group.get(group)
+            if assignment is None or any(is_online(peer) for peer in assignment.peers if peer != node_id):
+                continue
+            await self.measure()
+            registered = self._registry.by_group.get(group)
+            peers = self._plan_without(registered[1], node_id) if registered else ()
+            if not any(map(is_online, peers)):
+                stranded.append(assignment)
+        return stranded
 
     async def evacuate(self, node_id: int, *, now: str) -> None:
         """Move all streams off a node. It keeps a replica for which there is no other node yet, until there is one.

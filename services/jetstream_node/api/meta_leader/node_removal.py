@@ -72,6 +72,12 @@ class NodeRemover:
             await self._check_last_copies({node_id}, remedy="run `natsfleet admin remove --force`")
         except RemovalError as error:
             raise ApiError(ErrorCode.PEER_REMAP_FAILED, str(error)) from None
+        if self._nodes.is_online(node_id) and (stranded := await self._mover.list_stranded(node_id)):
+            raise ApiError(
+                ErrorCode.PEER_REMAP_FAILED,
+                f"no other online node can take {counted(len(stranded), 'stream')} of {self._nodes.name_of(node_id)}: "
+                f"{name_streams(stranded)}. Add or start a node, or change the placement or the size of those streams",
+            )
 
     async def commit_removal(self, node_id: int) -> None:
         """Take a node out of the meta group, whatever it hosts. The caller holds the assigner's lock."""
