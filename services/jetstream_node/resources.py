@@ -17,6 +17,7 @@ from services.jetstream_node.storage.directory import (
     check_foreign_streams,
     choose_store_dir,
     describe_limits,
+    describe_unused_stores,
     lock_store,
     lock_temporary_store,
     temporary_store_dir,
@@ -126,6 +127,9 @@ def open_resources(
         # Check before locking, which would write a file among nats-server's.
         check_foreign_streams(os.path.join(store_dir, DIRECTORY), is_configured=True, report=log.error)
         directory, lock_fd = lock_store(store_dir, name=options.server_name)
+        if not options.store_dir:
+            for warning in describe_unused_stores(directory, temp_dir=temp_dir):
+                log.warn(warning)
     else:
         log.warn("Temporary storage directory used, data could be lost on system reboot")
         directory, lock_fd = lock_temporary_store(temporary_store_dir(temp_dir), name=options.server_name)

@@ -43,3 +43,11 @@ def test_store_in_the_temporary_directory_is_used_until_it_is_moved(host, tmp_pa
     (tmp_path / "tmp/nats/jetstream").rename(tmp_path / "data/jetstream")
     with node(tmp_path, DATA_DIR):
         assert message_count("S") == 1
+
+
+def test_store_that_a_start_with_another_temporary_directory_has_hidden_is_named(host, tmp_path):
+    with node(tmp_path, ""):
+        add_message()
+    (tmp_path / "data/jetstream").mkdir(parents=True)
+    with node(tmp_path, DATA_DIR):
+        assert f"there is another one in {tmp_path}/tmp/nats/jetstream." in (tmp_path / "node.log").read_text()
