@@ -67,6 +67,17 @@ async def test_refused_message_is_not_retained_or_queued(server, mqtt5):
     await device.expect_nothing()
 
 
+async def test_batch_properties_do_not_keep_an_acknowledged_message_from_being_stored(server, mqtt5):
+    name, device = unique(), await mqtt5(server)
+    batch = [("Nats-Batch-Id", "b"), ("Nats-Batch-Sequence", "1")]
+    async with jetstream_client(server) as js:
+        await js.create_stream(name, allow_atomic=True)
+        await device.subscribe(f"{name}/a", 0)
+        assert await device.publish(f"{name}/a", "m", 1, UserProperty=batch) == 0
+        assert await read_stream(js, name) == [b"m"]
+    assert (await device.next_message()).properties.UserProperty == batch
+
+
 async def test_mqtt3_client_is_disconnected_without_a_puback(server):
     name = unique()
     async with jetstream_client(server) as js, raw_mqtt(server) as device:

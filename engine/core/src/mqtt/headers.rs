@@ -40,6 +40,8 @@ const REQUESTED_QOS: &[u8] = b"Nmqtt-Qos";
 pub(crate) const MESSAGE_ID: &str = "Nats-Msg-Id";
 /// A service import adds this header.
 const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
+/// With these headers, a stream answers a message that it has not stored yet, and may never store.
+const BATCH_PREFIX: &[u8] = b"Nats-Batch-";
 
 /// Builds a header block.
 pub(crate) struct Block(Vec<u8>);
@@ -57,7 +59,8 @@ impl Block {
         if publish.qos > 0 {
             block.number(STORED, crc32c::crc32c(subject).into());
         }
-        block.properties(publish.properties, |name| name.eq_ignore_ascii_case(REQUEST_INFO));
+        let is_reserved = |name: &[u8]| name.eq_ignore_ascii_case(REQUEST_INFO) || name.starts_with(BATCH_PREFIX);
+        block.properties(publish.properties, is_reserved);
         block
     }
 
