@@ -40,6 +40,11 @@ impl MqttEngine {
         self.submit(py, move |engine, _| engine.open_mqtt_store(account, StoreSettings { api_prefix, domain }));
     }
 
+    /// Undoes `open_store`, and ends the account's subscriptions with these tags.
+    fn close_store(&self, py: Python<'_>, account: u32, tags: Vec<u64>) {
+        self.submit(py, move |engine, _| engine.close_mqtt_store(account, &tags));
+    }
+
     /// Receives a subject as `Delivery` events. Unlike other internal subscriptions, it reaches other servers.
     fn subscribe(&self, py: Python<'_>, account: u32, subject: String, tag: u64) {
         self.submit(py, move |engine, _| engine.subscribe_mqtt_store(account, subject.as_bytes(), tag));

@@ -102,6 +102,10 @@ class Inspector:
     def list_waits(self) -> list[reports.ConsumerWait]:
         return self._surveyor.result.waits
 
+    def is_account_removed(self, group: int) -> bool:
+        registered = self._registry.by_group.get(group)
+        return registered is not None and registered[0].is_removed
+
     def unhealthy_s(self, group: int) -> float:
         return self._incidents.unhealthy_s(group)
 

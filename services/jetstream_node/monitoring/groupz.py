@@ -115,6 +115,7 @@ class GroupReporter:
                     peers=sorted_names(assignment.hosts),
                     is_moving=bool(assignment.move_index),
                     move_obstacle=obstacle.description if obstacle else "",
+                    is_account_removed=self._inspector.is_account_removed(number),
                     replica=self._replica(number, statuses.get(number), problem, sorted_names) if is_hosted else None,
                 )
                 groups.append(group)

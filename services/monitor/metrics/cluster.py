@@ -152,7 +152,7 @@ def _collect_streams(report: JetStreamReport, limit: ObjectLimit) -> Iterator[Me
     def labels(group: Group) -> dict[str, str]:
         return {"account": group.account, "stream": group.stream}
 
-    streams = report.groups[1:]
+    streams = [group for group in report.groups[1:] if not group.is_account_removed]
     quorum = limit.select(((labels(group), _has_quorum(group, report)) for group in streams), lambda row: not row[1])
     yield gauge("natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum.kept)
     blocked = limit.select(((labels(group), bool(group.move_obstacle)) for group in streams), lambda row: row[1])

@@ -62,6 +62,7 @@ class MqttService:
         self._router_id = secrets.token_hex(8)
         self._engine = MqttEngine(core.engine)
         self._accounts: dict[int, Account] = {}
+        self._account_scopes: dict[int, trio.CancelScope] = {}
         self._connections: dict[int, Connection] = {}
         self._wills = PendingRequests[str]()
         self._context = Context(
@@ -115,7 +116,9 @@ class MqttService:
         """Return False if the message is for another component."""
         if message.tag < RESPONSE_TAG:
             return False
-        account = self._accounts[message.account]
+        account = self._accounts.get(message.account)
+        if account is None:  # it was removed while the message was on its way
+            return True
         if message.tag == RESPONSE_TAG:
             account.client.on_response(message)
         else:
@@ -148,19 +151,39 @@ class MqttService:
         )
         for tag, subject in zip(self._by_tag, self._handlers, strict=True):
             self._engine.subscribe(number, subject, tag=tag)
-
-        def is_needed() -> bool:
-            return bool(account.store.prefix) and name in self._core.connect_handler.config.directory.accounts
-
-        self._nursery.start_soon(account.sweeper.follow, is_needed, name="MQTT sessions")
-        self._nursery.start_soon(account.sweeper.run_timers, name="MQTT wills and expiry")
-        self._nursery.start_soon(account.clock.follow, name="MQTT clock check")
+        scope = self._account_scopes[number] = trio.CancelScope()
+        self._nursery.start_soon(self._run_account, account, scope, name="MQTT account")
         return account
+
+    async def _run_account(self, account: Account, scope: trio.CancelScope) -> None:
+        def is_needed() -> bool:
+            return bool(account.store.prefix) and self._has_account(account.name)
+
+        with scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(account.sweeper.follow, is_needed, name="MQTT sessions")
+                nursery.start_soon(account.sweeper.run_timers, name="MQTT wills and expiry")
+                nursery.start_soon(account.clock.follow, name="MQTT clock check")
+
+    def _has_account(self, name: str) -> bool:
+        return name in self._core.connect_handler.config.directory.accounts
+
+    def _drop_removed_accounts(self) -> None:
+        """End the tasks and the subscriptions of each removed account whose connections have been released."""
+        removed = {number for number, account in self._accounts.items() if not self._has_account(account.name)}
+        if not removed:
+            return
+        in_use = {connection.account.number for connection in self._connections.values()}
+        for number in removed - in_use:
+            del self._accounts[number]
+            self._account_scopes.pop(number).cancel()
+            self._engine.close_store(number, [RESPONSE_TAG, *self._by_tag])
 
     async def _discover_accounts(self) -> None:
         """Follow the stored sessions of accounts that have no client here, because their wills and expiry fall due too."""
         while True:
             await trio.sleep(DISCOVERY_INTERVAL_S)
+            self._drop_removed_accounts()
             for number in self._engine.list_accounts():
                 # The next round tries again.
                 with Boundary(self._core.log, "the stored MQTT sessions of an account"), suppress(StoreError):
@@ -179,7 +202,7 @@ class MqttService:
 
     async def _follow_account(self, number: int, *, must_ask: bool = False) -> None:
         """`must_ask` says that the account's streams may not exist. Only a client causes them to be created."""
-        if self._core.numbers.name(number) not in self._core.connect_handler.config.directory.accounts:
+        if not self._has_account(self._core.numbers.name(number)):
             return
         account = self._accounts.get(number) or self._add_account(number)
         if account.store.prefix:

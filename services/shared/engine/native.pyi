@@ -325,6 +325,8 @@ class MqttEngine:
     def set_wall_clock(self, readings_ms: Sequence[int], held_before_ms: int) -> None: ...
     def open_store(self, account: int, api_prefix: str, domain: str) -> None:
         """Says where an account's streams are. The account's other commands need this first."""
+    def close_store(self, account: int, tags: Sequence[int]) -> None:
+        """Undoes `open_store`, and ends the account's subscriptions with these tags."""
     def subscribe(self, account: int, subject: str, tag: int) -> None:
         """Receives a subject as `Delivery` events. Unlike other internal subscriptions, it reaches other servers."""
     def publish(self, message: Message, *, tag: int = ...) -> None:

@@ -349,6 +349,8 @@ class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_moving: bool = False
     move_obstacle: str = ""
     """What the move waits for, if only the operator can supply it."""
+    is_account_removed: bool = False
+    """The stream stays on the disk, but is not served."""
     replica: Replica | None = None
 
     @property

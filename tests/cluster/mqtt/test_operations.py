@@ -284,3 +284,38 @@ async def test_restricted_reads_cover_stored_messages_by_their_topic(mqtt3):
                 }
             ]
             assert (await js.api_unchecked("STREAM.CREATE.COPY", name="COPY", sources=sources))["error"]["code"] == 403
+
+
+async def test_removed_account_leaves_no_subscriptions_or_stream_metrics_and_can_return(mqtt3):
+    kept = "K { users: [{ user: k, password: k }] }"
+    removed = "A { jetstream: enabled, users: [{ user: a, password: a }] }"
+    base = mqtt_config()
+    with_account = f"{base}accounts {{ {kept}, {removed} }}\n"
+
+    async def reload(config):
+        before = server.log_text().count("Reloaded server configuration")
+        server.write_config(config)
+        server.signal(signal.SIGHUP)
+        await eventually(lambda: server.log_text().count("Reloaded server configuration") > before, what="the reload")
+
+    async def has_no_subscriptions():
+        listed = (await get(server, "/subsz?subs=1")).json().get("subscriptions_list", [])
+        return all(each.get("account") != "A" for each in listed)
+
+    async def has_no_metrics():
+        lines = (await get(server, "/metrics")).text.splitlines()
+        return not any('account="A"' in line and "stream=" in line for line in lines)
+
+    async with running_server(OURS, config=with_account, monitoring=True) as server:
+        device = await mqtt3(server, user="a", password="a")
+        await device.publish("a", "kept", 1, retain=True)
+        await device.disconnect()
+        assert not await has_no_subscriptions()
+        assert not await has_no_metrics()
+        await reload(f"{base}accounts {{ {kept} }}\n")
+        await eventually(has_no_subscriptions, within_s=30, what="the end of the account's subscriptions")
+        await eventually(has_no_metrics, within_s=30, what="the end of the account's stream metrics")
+        await reload(with_account)
+        device = await mqtt3(server, user="a", password="a")
+        await device.subscribe("a", 1)
+        assert await device.payloads(1) == [b"kept"]

@@ -37,6 +37,17 @@ impl Engine {
         self.mqtt.stores.insert(account, Arc::new(Store { slot, inbox: inbox.into(), settings }));
     }
 
+    /// Undoes `open_mqtt_store`, and ends the control plane's subscriptions with these `tags`. Others stay.
+    pub fn close_mqtt_store(&mut self, account: u32, tags: &[u64]) {
+        self.mqtt.stores.remove(&account);
+        let Some(&slot) = self.mqtt.store_slots.get(&account) else { return };
+        for sid in tags.iter().copied().map(Sid::Control).chain([Sid::Store]) {
+            if let Some(sub) = self.conns.get(slot).and_then(|conn| conn.subs.get(&sid.encode()).copied()) {
+                self.remove_sub(sub);
+            }
+        }
+    }
+
     /// Returns the slot of the connection over which the router is a client of an account's streams.
     fn open_store_connection(&mut self, account: u32) -> u32 {
         *self.mqtt.store_slots.entry(account).or_insert_with(|| {
