@@ -53,6 +53,7 @@ _PATTERNS = (
     r"test_production\.py",
     r"test_rolling_upgrade\.py::test_(dry_run_and_failed_checks|urls_that_need_a_login|upgrade_resumes|broken_build)",
     r"test_simultaneous_drills_are_each_named_in_time|test_healthy_cluster_raises_nothing",
+    r"test_unknown_backlog\.py",
     r"test_site_reads_and_changes_nothing_beyond_its_grants\[3\]",
     r"test_site_status\.py::test_backlog_is_reported_and_warned_of_before_it_expires",
     r"test_slow\[.*::(order_holds_and_replicas_agree|change_of_an_interest_consumer_costs|secure_delete_leaves_the_log_readable)",

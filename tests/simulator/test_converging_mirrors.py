@@ -229,3 +229,20 @@ async def test_watcher_that_pulls_learns_of_a_vanished_key_and_of_a_marker_that_
             marker = await js.next_delivery()
             assert (marker.subject, b"KV-Operation: DEL" in marker.header) == (f"$KV.a.{key}", True)
         assert await js.next_status() == "404 No Messages"
+
+
+@simulated
+async def test_mirror_of_a_bucket_refuses_removals_and_a_mirror_of_a_stream_takes_them():
+    async with simulated_cluster(count=1) as cluster, cluster.client("n1") as js:
+        await js.create_stream("KV_a", subjects=["$KV.a.>"], **BUCKET)
+        await create_mirror(js, "KV_b", "KV_a", **BUCKET)
+        await js.create_stream("LOG")
+        await create_mirror(js, "ARCHIVE", "LOG")
+        await put(js, "a", kept="1")
+        await js.publish("LOG.a")
+        await js.wait_for_messages("KV_b", 1)
+        await js.wait_for_messages("ARCHIVE", 1)
+        assert "mirrors the bucket KV_a" in await js.expect_api_error("STREAM.PURGE.KV_b", 10110)
+        assert "mirrors the bucket KV_a" in await js.expect_api_error("STREAM.MSG.DELETE.KV_b", 10057, seq=1)
+        assert (await js.state("KV_b"))["messages"] == 1
+        assert (await js.api("STREAM.PURGE.ARCHIVE"))["purged"] == 1

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.schema.config import ConsumerConfig
@@ -109,7 +110,9 @@ class UnsentFinder:
         info = await self._store.query(group, queries.InfoRequest(at_once=True))
         state, copy = info.state, info.copy
         max_age_s = 0 if copy and copy.keeps_unsent else stream.config.max_age / SECOND_NS
-        nothing = UnsentMessages(name, max_age_s=max_age_s)
+        # A copy that does not read may have been deleted since its last confirmation.
+        is_lower_bound = copy is not None and (copy.confirmed_seq is None or not readers)
+        nothing = UnsentMessages(name, max_age_s=max_age_s, is_lower_bound=is_lower_bound)
         if copy and copy.confirmed_seq is not None:
             self._positions.pop(group, None)
             confirmed = _Position(copy.confirmed_seq, (">",), None)
@@ -137,7 +140,7 @@ class UnsentFinder:
         oldest_s = await self._find_oldest_s(group, position) if count > 0 else None
         if oldest_s is None or 0 <= time.time() - oldest_s < in_flight_s:
             return nothing
-        return UnsentMessages(nothing.stream, messages=count, oldest_s=oldest_s, max_age_s=nothing.max_age_s)
+        return replace(nothing, messages=count, oldest_s=oldest_s)
 
     async def _find_oldest_s(self, group: int, position: _Position) -> float | None:
         times: list[float] = []

@@ -69,6 +69,7 @@ def is_due(sent: SiteStatus, current: SiteStatus, *, elapsed_s: float) -> bool:
     return (
         elapsed_s >= REPEAT_S
         or (sent.problems, sent.problems_total) != (current.problems, current.problems_total)
+        or sent.is_counted != current.is_counted
         or sent.is_disk_low != current.is_disk_low
         or abs(sent.disk_free_bytes - current.disk_free_bytes) > DISK_STEP_SHARE * current.disk_total_bytes
         or sent.disk_total_bytes != current.disk_total_bytes

@@ -51,6 +51,7 @@ def _combine_statuses(statuses: Sequence[SiteStatus]) -> SiteStatus:
     return replace(
         min(statuses, key=_find_free_share),
         unsent=sum(each.unsent for each in statuses),
+        is_counted=all(each.is_counted for each in statuses),
         backlogs=backlogs[:SITE_LISTED_MAX],
         problems=problems[:SITE_LISTED_MAX],
         problems_total=sum(each.problems_total for each in statuses),

@@ -50,6 +50,7 @@ def build_status(
         backlogs=_select_urgent(backlogs),
         problems=[SiteProblem(each.kind, each.title) for each in problems[:SITE_LISTED_MAX]],
         problems_total=len(problems),
+        is_counted=not is_down and not any(each.is_lower_bound for each in unsent),
     )
 
 

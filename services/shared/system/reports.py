@@ -114,6 +114,8 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     backlogs: Annotated[list[SiteBacklog], msgspec.Meta(max_length=SITE_LISTED_MAX)] = []
     problems: Annotated[list[SiteProblem], msgspec.Meta(max_length=SITE_LISTED_MAX)] = []
     problems_total: _Count = 0
+    is_counted: bool = False
+    """Whether `unsent` is all that the hub lacks. Otherwise it is a lower bound, as it is from release 1.2.0."""
 
     @property
     def is_disk_low(self) -> bool:
@@ -461,6 +463,8 @@ class UnsentMessages(msgspec.Struct, frozen=True):
     messages: int = 0
     oldest_s: float = 0
     max_age_s: float = 0
+    is_lower_bound: bool = False
+    """The stream's copy is not reading it, or has confirmed nothing yet, so it may lack more."""
 
 
 class Incident(msgspec.Struct, frozen=True):

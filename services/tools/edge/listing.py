@@ -145,7 +145,8 @@ def _list_facts(view: ServerView) -> Iterator[tuple[str, str]]:
 def _list_status_facts(status: SiteStatus) -> Iterator[tuple[str, str]]:
     if status.disk_total_bytes:
         yield "Disk free", f"{format_bytes(status.disk_free_bytes)} of {format_bytes(status.disk_total_bytes)}"
-    yield "Backlog", counted(status.unsent, "message")
+    unsent = counted(status.unsent, "message")
+    yield "Backlog", unsent if status.is_counted else f"unknown; it is at least {unsent}"
     for backlog in status.backlogs:
         if backlog.unsent:
             yield "", f"{backlog.stream}: {backlog.unsent:,}, the oldest for {format_duration(backlog.age_s)}"

@@ -4,10 +4,13 @@
 //! Their size limit does not apply: streams add headers of their own, and no update could admit the message.
 
 use super::counters::add_to_counter;
+use super::objects::hide_incomplete;
+use super::origin::Origin;
 use super::SourcedMessage;
 use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{find_header, parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
+use crate::formats::Rule;
 use crate::publish::{check_discard_new, check_message_size, Ingest, StagedTotals, RECORD_BYTES_MAX};
 use crate::retention::{Addition, Contents};
 use crate::store::{BlockStorage, Store};
@@ -52,12 +55,13 @@ fn fits(
 /// Stores a message, unless it is a duplicate. A mirror keeps the origin's sequence and timestamp.
 pub(super) fn store(
     sourced: &SourcedMessage<'_>,
-    is_mirror: bool,
+    origin: &Origin,
     ingest: &mut Ingest,
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
 ) -> Result<(), Rejection> {
     let (config, mut message) = (ctx.config, sourced.message);
+    let is_mirror = origin.is_mirror;
     if config.sealed {
         return Err(Rejection::Invalid(ErrorCode::StreamSealed.into()));
     }
@@ -72,6 +76,11 @@ pub(super) fn store(
     if config.allow_msg_counter {
         counter = add_to_counter(&message, contents.store_mut()).map_err(|code| Rejection::Invalid(code.into()))?;
         (message.headers, message.payload) = (&counter.headers, &counter.payload);
+    }
+    let checks_objects = origin.has_objects && ctx.format.has(Rule::HISTORIES);
+    let hidden = if checks_objects { hide_incomplete(&message, contents.store()) } else { None };
+    if let Some(info) = &hidden {
+        message.payload = info;
     }
     let may_purge = config.allow_rollup_hdrs && !config.deny_purge;
     check_limits(&message, may_purge && headers.rollup.is_some(), contents.store_mut(), ctx)?;

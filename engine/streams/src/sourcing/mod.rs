@@ -15,6 +15,7 @@ mod counters;
 mod delivery;
 mod earlier_origins;
 mod known_history;
+mod objects;
 mod origin;
 mod oversized;
 mod progress;
@@ -183,7 +184,7 @@ impl Sourcing {
         } else if origin.is_external_source && exceeds_hop_limit(sourced.message.headers) {
             Outcome::Looped
         } else {
-            admission::store(&sourced, origin.is_mirror, ingest, contents, ctx)
+            admission::store(&sourced, origin, ingest, contents, ctx)
                 .map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         };
         if seq > last_seq && matches!(outcome, Outcome::Stored | Outcome::Looped) {

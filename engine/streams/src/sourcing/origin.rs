@@ -51,6 +51,8 @@ pub(super) struct Origin {
     pub(super) is_mirror: bool,
     /// A mirror of a bucket, which follows removals and starts over when the history changes.
     pub(super) converges: bool,
+    /// A mirror of a whole object store, under its own subjects.
+    pub(super) has_objects: bool,
     /// A source, not a mirror, whose origin is in another account or domain.
     pub(super) is_external_source: bool,
     transforms: Vec<Transform>,
@@ -122,10 +124,12 @@ fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig, is_shared
     if !source.consumer.name.is_empty() {
         text = format!("{text}\n{}", source.consumer.name);
     }
+    let is_verbatim = filters == ">" && destinations == ">" && config.subject_transform.is_none();
     Origin {
         key: siphash((0, u64::from(is_mirror)), text.as_bytes()),
         is_mirror,
         converges: is_mirror && is_bucket(&source.name) && !config.sealed,
+        has_objects: is_mirror && is_verbatim && source.name.starts_with("OBJ_"),
         is_external_source: !is_mirror && source.external.get("api").is_some_and(|api| api != ""),
         transforms: transforms
             .iter()

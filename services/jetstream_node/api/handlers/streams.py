@@ -41,6 +41,7 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.sources import list_sources
 from services.jetstream_node.streams.staging import is_staged
+from services.shared.engine import queries
 from services.shared.engine.operations import ConfirmLeadership, GroupStatus
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -320,6 +321,7 @@ class StreamHandlers:
             raise ApiError(ErrorCode.STREAM_SEALED)
         if stream.config.deny_purge:
             raise ApiError(ErrorCode.PURGE_DENIED)
+        await self._refuse_converging_mirror(stream, ErrorCode.PURGE_DENIED)
         result = await self._store.execute(stream.group, params.to_call())
         return Purged(success=True, purged=result.purged)
 
@@ -350,6 +352,7 @@ class StreamHandlers:
             raise ApiError(ErrorCode.STREAM_SEALED)
         if stream.config.deny_delete:
             raise ApiError(ErrorCode.MESSAGE_DELETE_FAILED, "message delete not permitted")
+        await self._refuse_converging_mirror(stream, ErrorCode.MESSAGE_DELETE_FAILED)
         try:
             await self._store.execute(stream.group, params.to_call())
         except ApiError as error:
@@ -359,6 +362,15 @@ class StreamHandlers:
             request.unlock()
             await self._wait_erased(stream)
         return Success()
+
+    async def _refuse_converging_mirror(self, stream: Stream, code: ErrorCode) -> None:
+        """Raise ApiError for a mirror that follows a bucket's removals. It would never fetch a removed message again."""
+        mirror = stream.config.mirror
+        if mirror is None or mirror.consumer.name:
+            return
+        views = await self._store.query(stream.group, queries.Sources())
+        if any(view.removals and view.has_history for view in views):
+            raise ApiError(code, f"the stream mirrors the bucket {mirror.name}, so remove the messages there")
 
     async def _wait_erased(self, stream: Stream) -> None:
         """Raise ApiError if a file may still have a message that was securely deleted."""

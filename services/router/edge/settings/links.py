@@ -86,7 +86,7 @@ class SiteLinks:
             link.report,
             contact_s=time.time(),
             version=site.version,
-            unsent=None if site.status is None else site.status.unsent,
+            unsent=site.status.unsent if site.status is not None and site.status.is_counted else None,
             status=site.status if with_status else None,
         )
 

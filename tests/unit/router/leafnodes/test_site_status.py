@@ -151,3 +151,9 @@ def test_hub_learns_only_of_its_own_account_and_of_the_most_urgent_streams():
     assert built.problems == [SiteProblem("ReplicaDamaged", "Stream A > S1 is damaged on n1")]
     down = build_status("n1", ROUTER, report, is_down=True, account="A", now_s=NOW_S)
     assert down.backlogs == built.backlogs and [each.title for each in down.problems] == ["JetStream is down on n1"]
+
+
+def test_backlog_of_release_1_2_0_is_a_lower_bound_and_a_full_count_is_news():
+    earlier = parse_status(b'{"site_status": {"version": "1.2.0"}}')
+    assert not earlier.is_counted
+    assert is_due(earlier, replace(earlier, is_counted=True), elapsed_s=5)
