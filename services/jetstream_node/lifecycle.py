@@ -21,7 +21,7 @@ from services.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
 from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.default_limit import follow_free_space
+from services.jetstream_node.storage.default_limit import FreeSpaceWatch
 from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
 from services.jetstream_node.streams.accounts import limit_storage
 from services.jetstream_node.transport.tags import (
@@ -208,8 +208,6 @@ class JetStreamNode:
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(core.surveyor.run, name="survey")
         nursery.start_soon(self._keep_files, name="files")
-        if core.resources.started_on_full_disk:
-            nursery.start_soon(follow_free_space, core.resources.directory, self._raise_file_limit, name="free space")
 
     def _raise_file_limit(self, default_bytes: int) -> None:
         if default_bytes > self._core.settings.default_file_bytes:
@@ -217,9 +215,13 @@ class JetStreamNode:
             self._apply_limits()
 
     async def _keep_files(self) -> None:
+        resources = self._core.resources
+        free_space = FreeSpaceWatch(resources.directory, self._raise_file_limit)
         while True:
             await wait_for_tick(UPKEEP_INTERVAL_S)
             self._upkeep.tick(trio.current_time())
+            if resources.started_on_full_disk:
+                await free_space.check()
 
     async def catch_up(self) -> None:
         """Wait for a meta leader, apply all entries that it has committed, and convert a store of an earlier format."""
