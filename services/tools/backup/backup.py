@@ -20,7 +20,6 @@ from services.shared.wire.plurals import counted
 from services.shared.wire.times import rfc3339
 from services.tools.backup.codec import DamageError
 from services.tools.backup.deployment import Deployment
-from services.tools.backup.export import StreamReader
 from services.tools.backup.lock import Lock
 from services.tools.backup.manifest import Chunk, Run, Scope, StreamBackup, StreamKey, format_size, printable
 from services.tools.backup.planning import find_origins, order_streams
@@ -28,6 +27,7 @@ from services.tools.backup.repository import Repository
 from services.tools.backup.stream_copy import StreamCopy
 from services.tools.backup.upkeep import ChunkChecker
 from services.tools.command import progress
+from services.tools.stream_reader import StreamReader
 from services.tools.tasks import compute, open_tasks
 
 STREAMS_AT_ONCE: Final = 4

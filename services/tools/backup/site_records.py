@@ -17,9 +17,9 @@ from services.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.plurals import counted
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.backup.export import StreamReader
 from services.tools.backup.manifest import StreamBackup
 from services.tools.backup.repository import Repository
+from services.tools.stream_reader import StreamReader
 from services.tools.tasks import compute
 
 _IF_MISSING: Final = b"NATS/1.0\r\nNats-Expected-Last-Subject-Sequence:0\r\n\r\n"

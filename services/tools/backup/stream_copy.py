@@ -22,11 +22,11 @@ from services.shared.engine.queries import StreamState
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 from services.tools.backup.codec import DamageError
-from services.tools.backup.export import Head, StreamReader
 from services.tools.backup.manifest import Chunk, StreamBackup, StreamKey, printable
 from services.tools.backup.planning import find_rewrites
 from services.tools.backup.repository import Repository
 from services.tools.command import progress
+from services.tools.stream_reader import Head, StreamReader
 from services.tools.tasks import compute
 
 FRUITLESS_CAPTURES_MAX: Final = 5

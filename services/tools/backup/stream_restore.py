@@ -20,13 +20,13 @@ from services.shared.net.jetstream import StreamInfo
 from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.times import parse_rfc3339_ns
 from services.tools.backup.codec import DamageError
-from services.tools.backup.export import Head, StreamReader
 from services.tools.backup.manifest import Chunk, StreamBackup, printable
 from services.tools.backup.repository import Repository
 from services.tools.backup.selection import WantedStream
 from services.tools.command import progress
 from services.tools.migrate.verify import removes_messages
 from services.tools.staging import define_consumers, load, load_messages, set_positions
+from services.tools.stream_reader import Head, StreamReader
 from services.tools.tasks import Job, compute, open_tasks
 
 _BATCH_OVERHEAD_BYTES: Final = 64

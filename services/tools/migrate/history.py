@@ -10,9 +10,9 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream
 from services.shared.net.jetstream import StreamState
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.tools.backup.export import StreamReader
 from services.tools.command import progress
 from services.tools.staging import load
+from services.tools.stream_reader import StreamReader
 
 PROBE_TIMEOUT_S: Final = 2.0
 
