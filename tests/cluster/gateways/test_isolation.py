@@ -46,3 +46,17 @@ async def test_isolation_crosses_a_gateway(fleet):
         assert not await is_known_in_west("east.plain")
         await opened.send(b"PUB east.plain reply 2\r\nhi\r\n")
         await east.expect(b"MSG east.plain 1 reply 2\r\nhi\r\n")
+
+
+async def test_gateway_connects_to_a_cluster_whose_leafnode_has_a_queue_group(fleet):
+    """That interest is the first thing that the cluster sends after the handshake."""
+    listen = fleet.addresses("A")["A"]
+    fleet.start("A", gateway_config(name="A") + SYSTEM + f'leafnodes {{ listen: "{listen}" }}')
+    fleet.start("east", f'leafnodes {{ remotes: [{{ url: "nats://{listen}" }}] }}')
+    async with connected_client(fleet["A"]) as at_a, connected_client(fleet["east"]) as east:
+        await east.subscribe("jobs", sid="1", queue="workers")
+        await wait_for_delivery(at_a, east, "subscribed")
+
+        fleet.start("B", gateway_config(name="B", remotes={"A": await gateway_port(fleet["A"])}) + SYSTEM)
+        async with connected_client(fleet["B"]) as at_b:
+            await wait_for_delivery(at_b, east, "connected", within_s=8)

@@ -36,7 +36,7 @@ from services.shared.cluster.routes.handshake import (
 from services.shared.cluster.routes.protocol import LineBuffer, MalformedLineError
 from services.shared.wire.close_reasons import CloseReason
 
-_GATEWAY_OPS: Final = (b"RS+", b"RS-", b"A+", b"A-", b"PING", b"PONG", b"INFO", b"+OK")
+_GATEWAY_OPS: Final = (b"RS+", b"RS-", b"LS+", b"LS-", b"A+", b"A-", b"PING", b"PONG", b"INFO", b"+OK")
 """Operations a peer may send after accepting the connection."""
 
 
