@@ -280,7 +280,10 @@ class Server:
         """Kill any remaining processes and remove the server's directory."""
         self.kill()
         if self._process.poll() is None:
+            # A process that has just been forked is not in its own session yet, so `kill` has missed it.
+            self._process.send_signal(signal.SIGKILL)
             self._process.wait()
+            self.kill()
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def assert_no_processes_left(self, *, within_s: float = STOP_TIMEOUT_S) -> None:
