@@ -79,13 +79,13 @@ FORCE: ;
 # The kernel ends an interpreter's path at the first space, so env starts Python in a clone whose path has one.
 INTERPRETER := $(if $(word 2,$(CURDIR)),/usr/bin/env -S "$(CURDIR)/$(BIN)/python",$(CURDIR)/$(BIN)/python)
 $(BIN)/natsfleet: $(VENV)/.native $(VENV)/.runtime Makefile
-	@printf '#!%s -IS\nimport _signal\n_signal.signal(_signal.SIGINT, _signal.SIG_DFL)\nimport sys\nsys.path[:0] = ["%s"]\nsys.path += ["%s"]\nfrom services.cli.main import main\n\nsys.exit(main())\n' \
+	@printf '#!%s -IS\nimport _signal\n_signal.signal(_signal.SIGINT, _signal.SIG_DFL)\nimport sys\nsys.path[:0] = ["%s"]\nsys.path += ["%s"]\nfrom natsfleet.cli.main import main\n\nsys.exit(main())\n' \
 	    '$(INTERPRETER)' '$(CURDIR)' "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("platlib"))')" >$@
 	@chmod +x $@
 
 # Precompile bytecode. Otherwise a process that cannot write .pyc files uses 45 ms more CPU on every start.
 $(VENV)/.bytecode: $(VENV)/.runtime $(PYTHON_SOURCES)
-	@$(BIN)/python -m compileall -q services
+	@$(BIN)/python -m compileall -q natsfleet
 	@touch $@
 
 # The build stops if the two sides of the engine's interface, or another generated file, no longer agree.

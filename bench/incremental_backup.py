@@ -36,10 +36,10 @@ from bench.kit.api_client import ApiClient
 from bench.kit.markdown import MISSING, format_table
 from bench.kit.prerequisites import our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec, free_port
-from services.shared.client.client import connect
-from services.shared.client.jetstream import JetStream
-from services.shared.client.settings import ConnectionSettings
-from services.tools.migrate.download import save_snapshot
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.tools.migrate.download import save_snapshot
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -30,9 +30,9 @@ from bench.kit.markdown import format_table
 from bench.kit.prerequisites import find_nats_cli, find_nats_server, our_command
 from bench.kit.process_table import cpu_seconds
 from bench.kit.servers import LaunchSpec, Server, StorageSpec
-from services.shared.client.client import connect
-from services.shared.client.jetstream import JetStream
-from services.shared.client.settings import ConnectionSettings
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.settings import ConnectionSettings
 
 _WINDOW_BYTES = 1 << 20
 _SUBJECTS = 1000

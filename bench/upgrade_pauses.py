@@ -14,8 +14,8 @@ from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 
 from bench.kit.markdown import format_columns
-from services.tools.upgrade.deployment import Node
-from services.tools.upgrade.processes import Processes
+from natsfleet.tools.upgrade.deployment import Node
+from natsfleet.tools.upgrade.processes import Processes
 from tests.kit.network_namespaces import private_network
 from tests.kit.servers import REPOSITORY, find_nats_server
 from tests.kit.tools import find_tool

@@ -17,13 +17,13 @@ COPY .cargo .cargo
 COPY engine engine
 COPY bench/loadgen bench/loadgen
 # The engine is compiled beside empty stand-ins, so that a change to Python or the README reuses this layer.
-RUN mkdir -p services/shared/engine && touch README.md services/__init__.py \
+RUN mkdir -p natsfleet/shared/engine && touch README.md natsfleet/__init__.py \
     && /build/bin/maturin build --release --locked --out /engine-only
 COPY deploy/write_notices.py deploy/
 RUN python3 deploy/write_notices.py
 COPY README.md LICENSE ./
 COPY docs/runbook.md docs/
-COPY services services
+COPY services natsfleet
 RUN /build/bin/maturin build --release --locked --out /wheels
 
 FROM ${RUNTIME_IMAGE} AS server

@@ -12,7 +12,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 LICENCE_FILE = re.compile(r"(licen[cs]e|unlicense|copying|copyright|notice)([-_.].*)?", re.IGNORECASE)
 INTRODUCTION = """\
-natsfleet's engine (services/shared/engine/native.abi3.so) contains the Rust crates below, and parts of the Rust standard
+natsfleet's engine (natsfleet/shared/engine/native.abi3.so) contains the Rust crates below, and parts of the Rust standard
 library, which is copyright The Rust Project Contributors and licensed under MIT OR Apache-2.0.
 
 Python packages are installed beside natsfleet, each with its own licence.

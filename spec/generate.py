@@ -131,8 +131,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 {constants}
 

@@ -9,11 +9,11 @@ from importlib import import_module
 
 from reference_tables import render_table
 
-from services.cli.main import TOOLS, USAGE
-from services.shared.client.settings import add_connection_options
-from services.shared.process.command_line import EXIT_CODES
+from natsfleet.cli.main import TOOLS, USAGE
+from natsfleet.shared.client.settings import add_connection_options
+from natsfleet.shared.process.command_line import EXIT_CODES
 
-MODULES = {**TOOLS, "status": "services.cli.status", "store": "services.jetstream_node.store_command.arguments"}
+MODULES = {**TOOLS, "status": "natsfleet.cli.status", "store": "natsfleet.jetstream_node.store_command.arguments"}
 """The module of each command. It has `build_parser`, and `build_action_parsers` if that parser lacks its actions."""
 HEADINGS = ("Argument", "Meaning")
 _CODE = re.compile(

@@ -9,9 +9,9 @@ import msgspec
 from prometheus_client.metrics_core import Metric
 from reference_tables import render_table
 
-from services.monitor.metrics.native import collect_metrics
-from services.monitor.metrics.views import NativeViews
-from services.shared.linux.usage import RoleUsage
+from natsfleet.monitor.metrics.native import collect_metrics
+from natsfleet.monitor.metrics.views import NativeViews
+from natsfleet.shared.linux.usage import RoleUsage
 
 SAMPLE = Path("spec/metrics_sample.json")
 """The monitoring responses of a node that has a series of every metric, with every label."""

@@ -18,11 +18,11 @@ from typing import NamedTuple
 from msgspec import Struct
 from reference_tables import render_table
 
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.options.fields import Logged, Reload, ReloadRule, Restart, read_declarations
-from services.shared.config.options.node import FleetOptions
-from services.shared.config.schema import edge, fleet
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.config.options.fields import Logged, Reload, ReloadRule, Restart, read_declarations
+from natsfleet.shared.config.options.node import FleetOptions
+from natsfleet.shared.config.schema import edge, fleet
+from natsfleet.shared.wire.times import format_go_duration
 
 _GB = 1 << 30
 _TYPES = {

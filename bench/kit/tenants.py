@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from services.shared.identity.nkeys import KeyKind, decode_seed
+from natsfleet.shared.identity.nkeys import KeyKind, decode_seed
 from tests.kit.jwts import Issuer, account_jwt, operator_jwt, user_jwt
 
 _SERVICE = "shared.lookup"

@@ -16,7 +16,7 @@ from bench.shapes.catalogue import OPERATIONS, UNAFFECTED_ENDPOINTS
 from bench.shapes.connection import Message
 from bench.shapes.results import COLUMNS, RESTART, find_misses
 from bench.shapes.shapes import FILTER_KINDS, GROUP_SIZE, SHAPES, FilterKind, Shape, format_subject
-from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
+from natsfleet.jetstream_node.api.serving.endpoint_table import ENDPOINTS
 
 
 def build_cell(

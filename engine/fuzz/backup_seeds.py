@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from services.shared.backup.archive import END, encode_entry
+from natsfleet.shared.backup.archive import END, encode_entry
 from tests.kit.raw_mqtt import varint
 
 ENTRIES, FILE_STORE, MESSAGES = range(3)

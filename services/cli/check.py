@@ -7,13 +7,13 @@ from importlib import import_module
 from itertools import combinations
 from typing import Final
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.node import Options
-from services.shared.config.validation import validate_options
-from services.shared.process.node_identity import make_identity
-from services.shared.process.role_plan import ROUTER_ROLE, RolePlan
-from services.supervisor.node.plan import NodePlan, PlanError, plan_node
-from services.supervisor.node.roles import RoleSpec
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.validation import validate_options
+from natsfleet.shared.process.node_identity import make_identity
+from natsfleet.shared.process.role_plan import ROUTER_ROLE, RolePlan
+from natsfleet.supervisor.node.plan import NodePlan, PlanError, plan_node
+from natsfleet.supervisor.node.roles import RoleSpec
 
 _ALL_INTERFACES: Final = frozenset(("", "0.0.0.0", "::"))
 
@@ -55,7 +55,7 @@ def check_startup_in_child(options: Options, *, roles: tuple[RoleSpec, ...]) -> 
 
 def _check_http_tls(options: Options) -> None:
     """Load the blocks that `ssl` uses instead of the engine."""
-    from services.shared.net.https import ServerContexts, build_client_context
+    from natsfleet.shared.net.https import ServerContexts, build_client_context
 
     try:
         if options.https_port and options.tls is not None:
@@ -71,7 +71,7 @@ def _check_http_tls(options: Options) -> None:
 def _check_declarations(options: Options) -> None:
     try:
         # Imported by name, like a role.
-        checks = import_module("services.jetstream_node.declarations.checks")
+        checks = import_module("natsfleet.jetstream_node.declarations.checks")
         checks.check_options(options)
     except ValueError as error:
         raise ValidationError(str(error)) from None
@@ -96,6 +96,6 @@ def _check_router(options: Options, plan: NodePlan) -> None:
     )
     try:
         # Imported by name, like a role. It loads the engine, which is safe because this process never forks.
-        import_module("services.router.dry_run").check_plan(role_plan)
+        import_module("natsfleet.router.dry_run").check_plan(role_plan)
     except ValueError as error:
         raise ValidationError(str(error)) from None

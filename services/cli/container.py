@@ -14,22 +14,22 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE
-from services.cli.flags import CheckConfig, Run, parse_command_line
-from services.cli.server import find_drop_ins, read_file
-from services.jetstream_node.storage.directory import (
+from natsfleet.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE
+from natsfleet.cli.flags import CheckConfig, Run, parse_command_line
+from natsfleet.cli.server import find_drop_ins, read_file
+from natsfleet.jetstream_node.storage.directory import (
     DIRECTORY,
     check_foreign_streams,
     choose_store_dir,
     temporary_store_dir,
 )
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.config.options.node import Options
-from services.shared.config.summary import authenticates_clients
-from services.shared.telemetry.log import sanitize_line
-from services.shared.telemetry.release import SERVER_PROGRAM
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.summary import authenticates_clients
+from natsfleet.shared.telemetry.log import sanitize_line
+from natsfleet.shared.telemetry.release import SERVER_PROGRAM
 
 _ORIGINALS: Final = "/usr/share/natsfleet"
 _SERVICE_CONFIG: Final = "/etc/natsfleet/service.conf"

@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.node import Options
 
 TOKEN_VARIABLE: Final = "NATS_TOKEN"
 USE_TOKEN_VARIABLE: Final = "NATSFLEET_USE_TOKEN"
@@ -19,8 +19,8 @@ _PUBLIC_ROUTE_PASSWORD: Final = "T0pS3cr3t"
 def require_token(options: Options, token: str) -> Options:
     """Return options that admit no client without a secret. Raise ValidationError if the token cannot be added."""
     # Imported lazily, because most starts have no token.
-    from services.shared.config.summary import authenticates_clients
-    from services.shared.role_link.console import is_loopback
+    from natsfleet.shared.config.summary import authenticates_clients
+    from natsfleet.shared.role_link.console import is_loopback
 
     for name, listener in (("mqtt", options.mqtt), ("websocket", options.websocket)):
         if listener is not None and listener.port and listener.no_auth_user:
@@ -44,7 +44,7 @@ def require_token(options: Options, token: str) -> Options:
 
 def _check_server_ports(options: Options) -> None:
     """Raise ValidationError if a server on another host could get around the token."""
-    from services.shared.role_link.console import is_loopback
+    from natsfleet.shared.role_link.console import is_loopback
 
     for name, block in (("route", options.cluster), ("gateway", options.gateway)):
         if block is None or not block.port or block.tls is not None or is_loopback(block.host or "0.0.0.0"):

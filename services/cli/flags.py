@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.telemetry.release import SERVER_PROGRAM, VERSION_LINE
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.telemetry.release import SERVER_PROGRAM, VERSION_LINE
+from natsfleet.shared.wire.quote import quote
 
 _TRUE: Final = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "false", "FALSE", "False"))
@@ -71,7 +71,7 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
     if values.get("help"):
         return _build_usage_exit()
     if values.get("help_tls"):
-        from services.cli.usage import build_tls_help
+        from natsfleet.cli.usage import build_tls_help
 
         return PrintAndExit(stdout=build_tls_help())
     if positionals:
@@ -95,7 +95,7 @@ def build_error_exit(text: str) -> PrintAndExit:
 
 
 def _build_usage_exit(stderr: str = "") -> PrintAndExit:
-    from services.cli.usage import USAGE
+    from natsfleet.cli.usage import USAGE
 
     return PrintAndExit(stdout=USAGE, stderr=stderr)
 

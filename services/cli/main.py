@@ -11,17 +11,17 @@ import sys
 
 ROLES = ("router", "jetstream_node", "resolver", "monitor")
 TOOLS = {
-    "admin": "services.tools.admin",
-    "backup": "services.tools.backup.app",
-    "edge": "services.tools.edge.app",
-    "health": "services.tools.probe",
-    "init": "services.tools.init.app",
-    "migrate": "services.tools.migrate.app",
-    "redrive": "services.tools.redrive",
-    "restore": "services.tools.backup.restore_app",
-    "rolling-upgrade": "services.tools.upgrade.app",
-    "secret": "services.tools.init.secret_command",
-    "token": "services.router.token_command",
+    "admin": "natsfleet.tools.admin",
+    "backup": "natsfleet.tools.backup.app",
+    "edge": "natsfleet.tools.edge.app",
+    "health": "natsfleet.tools.probe",
+    "init": "natsfleet.tools.init.app",
+    "migrate": "natsfleet.tools.migrate.app",
+    "redrive": "natsfleet.tools.redrive",
+    "restore": "natsfleet.tools.backup.restore_app",
+    "rolling-upgrade": "natsfleet.tools.upgrade.app",
+    "secret": "natsfleet.tools.init.secret_command",
+    "token": "natsfleet.router.token_command",
 }
 
 USAGE = """\
@@ -75,7 +75,7 @@ def main(arguments: list[str] | None = None) -> int:
     # Until the node installs its signal handlers, let SIGINT end the process without a traceback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
-    from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION, SERVER_PROGRAM
+    from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION, SERVER_PROGRAM
 
     program = os.path.basename(sys.argv[0])
     args = list(sys.argv[1:] if arguments is None else arguments)
@@ -90,11 +90,11 @@ def main(arguments: list[str] | None = None) -> int:
         case role if role in ROLES:
             return _run(flags, program=PRODUCT, role=role)
         case "container":
-            from services.cli.container import start_container
+            from natsfleet.cli.container import start_container
 
             return start_container(flags)
         case "status":
-            from services.cli.status import print_status
+            from natsfleet.cli.status import print_status
 
             return print_status(flags, environ=os.environ)
         case "store":
@@ -102,11 +102,11 @@ def main(arguments: list[str] | None = None) -> int:
 
             # Imported by name, like a role. It loads the engine, which is safe because this process never forks
             # afterwards.
-            return int(import_module("services.jetstream_node.store_command.app").run_store(flags))
+            return int(import_module("natsfleet.jetstream_node.store_command.app").run_store(flags))
         case tool if tool in TOOLS:
             from importlib import import_module
 
-            from services.cli.redaction import hide_arguments, redact_tool_arguments
+            from natsfleet.cli.redaction import hide_arguments, redact_tool_arguments
 
             hide_arguments(redact_tool_arguments)
             return int(import_module(TOOLS[tool]).main(flags))
@@ -114,7 +114,7 @@ def main(arguments: list[str] | None = None) -> int:
             _print_versions()
             return 0
         case "version" if flags in (["--help"], ["-h"]):
-            from services.shared.process.command_line import add_json_option, command_parser
+            from natsfleet.shared.process.command_line import add_json_option, command_parser
 
             parser = command_parser("natsfleet version", "Prints the version.", example="natsfleet version --json")
             add_json_option(parser)
@@ -135,8 +135,8 @@ def main(arguments: list[str] | None = None) -> int:
 def _print_versions() -> None:
     import json
 
-    from services.shared.telemetry.release import PRODUCT_VERSION, STORE_FORMAT_MAX
-    from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
+    from natsfleet.shared.telemetry.release import PRODUCT_VERSION, STORE_FORMAT_MAX
+    from natsfleet.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
     versions = {"version": PRODUCT_VERSION, "cluster_protocol": CLUSTER_PROTOCOL, "store_format_max": STORE_FORMAT_MAX}
     print(json.dumps(versions | {"has_config_summary": True}))
@@ -149,9 +149,9 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
     for signum in (signal.SIGINT, signal.SIGTERM):
         signal.signal(signum, _exit_immediately)
 
-    from services.cli.prefork import prefork_roles, will_start_node
-    from services.shared.linux.process import raise_descriptor_limit
-    from services.shared.process import garbage
+    from natsfleet.cli.prefork import prefork_roles, will_start_node
+    from natsfleet.shared.linux.process import raise_descriptor_limit
+    from natsfleet.shared.process import garbage
 
     garbage.pause()
     raise_descriptor_limit()
@@ -160,17 +160,17 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
 
     from msgspec.structs import replace
 
-    from services.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE, require_token
-    from services.cli.server import Invocation, run_server
+    from natsfleet.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE, require_token
+    from natsfleet.cli.server import Invocation, run_server
 
     invocation = Invocation(program=program, argv=sys.argv, environ=os.environ, only_role=role, preforked=preforked)
     if with_defaults:
-        from services.cli.usage import UP_SYNOPSIS
-        from services.supervisor.node.plan import UP_DEFAULTS, options_for_up
+        from natsfleet.cli.usage import UP_SYNOPSIS
+        from natsfleet.supervisor.node.plan import UP_DEFAULTS, options_for_up
 
         invocation = replace(invocation, defaults=UP_DEFAULTS, adjust=options_for_up, synopsis=UP_SYNOPSIS)
     elif role:
-        from services.supervisor.node.plan import options_for_role
+        from natsfleet.supervisor.node.plan import options_for_role
 
         invocation = replace(invocation, adjust=lambda options: options_for_role(options, role=role))
     token = os.environ.get(TOKEN_VARIABLE, "")

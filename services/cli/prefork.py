@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from services.shared.process.spawn import ForkedRole
+    from natsfleet.shared.process.spawn import ForkedRole
 
 EXIT_EARLY_FLAGS: Final = frozenset(("v", "version", "h", "help", "help_tls", "t", "test_reload", "sl", "signal"))
 """Flags, plus the commands `version` and `help`, that exit without starting a node."""
 
-PRELOADED_MODULES: Final = ("json", "services.shared.identity.nkeys", "services.shared.process.plan_transfer")
+PRELOADED_MODULES: Final = ("json", "natsfleet.shared.identity.nkeys", "natsfleet.shared.process.plan_transfer")
 """Modules used by both the supervisor and the router. Importing them again in another process costs 10 ms."""
 
 
@@ -32,7 +32,7 @@ def prefork_roles(*roles: str) -> dict[str, ForkedRole]:
 
     for module in PRELOADED_MODULES:
         import_module(module)
-    from services.supervisor.lifecycle.role_process import fork
-    from services.supervisor.node.roles import ROLES
+    from natsfleet.supervisor.lifecycle.role_process import fork
+    from natsfleet.supervisor.node.roles import ROLES
 
     return {role.name: fork(role) for role in ROLES if role.name in roles}

@@ -7,9 +7,9 @@ import urllib.request
 from http.client import HTTPException
 from typing import Final
 
-from services.shared.problems.kinds import ProblemList
-from services.shared.telemetry.log import sanitize_line
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.problems.kinds import ProblemList
+from natsfleet.shared.telemetry.log import sanitize_line
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 TIMEOUT_S: Final = 1.5
 """Short, because `status` is also a health check."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from services.shared.linux.process import read_arguments, set_arguments
+from natsfleet.shared.linux.process import read_arguments, set_arguments
 
 SECRET_FLAGS: Final = frozenset({"user", "pass", "auth"})
 URL_FLAGS: Final = frozenset({"cluster", "cluster_listen", "routes"})

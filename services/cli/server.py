@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NoReturn, assert_never
 from msgspec import Struct, field, to_builtins
 from msgspec.structs import replace
 
-from services.cli.flags import (
+from natsfleet.cli.flags import (
     CheckConfig,
     CheckReload,
     PrintAndExit,
@@ -26,18 +26,18 @@ from services.cli.flags import (
     build_error_exit,
     parse_command_line,
 )
-from services.cli.usage import SERVER_SYNOPSIS
-from services.shared.config.errors import ConfigError, explain_missing_variable
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import DEFAULTS, ConfigFiles, LoadedConfig, load_options, reload_options
-from services.shared.config.options.node import Options
-from services.shared.process.spawn import ForkedRole
-from services.shared.telemetry.release import SERVER_PROGRAM
-from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult, RestartNeededError
+from natsfleet.cli.usage import SERVER_SYNOPSIS
+from natsfleet.shared.config.errors import ConfigError, explain_missing_variable
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import DEFAULTS, ConfigFiles, LoadedConfig, load_options, reload_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.spawn import ForkedRole
+from natsfleet.shared.telemetry.release import SERVER_PROGRAM
+from natsfleet.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult, RestartNeededError
 
 if TYPE_CHECKING:
-    from services.shared.config.jwt.pushed_accounts import StoredJwts
-    from services.supervisor.node.roles import RoleSpec
+    from natsfleet.shared.config.jwt.pushed_accounts import StoredJwts
+    from natsfleet.supervisor.node.roles import RoleSpec
 
 
 class Invocation(Struct, frozen=True, kw_only=True):
@@ -61,13 +61,13 @@ class Invocation(Struct, frozen=True, kw_only=True):
 
     def select_roles(self) -> tuple[RoleSpec, ...]:
         """Return the roles that this command may start."""
-        from services.supervisor.node.roles import ROLES
+        from natsfleet.supervisor.node.roles import ROLES
 
         return tuple(role for role in ROLES if not self.only_role or role.name == self.only_role)
 
     def check_options(self, options: Options) -> None:
         """Raise ValidationError if this command would not start with the loaded options."""
-        from services.cli.check import check_startup_in_child
+        from natsfleet.cli.check import check_startup_in_child
 
         check_startup_in_child(self.adjust(options), roles=self.select_roles())
 
@@ -98,7 +98,7 @@ def read_file(path: str) -> bytes:
 
 def find_drop_ins(environ: Mapping[str, str], server_name: str) -> list[str]:
     """Return the paths of a server's drop-in files. Raises FileError."""
-    from services.shared.config.drop_ins import DIRECTORY_VARIABLE, list_drop_ins
+    from natsfleet.shared.config.drop_ins import DIRECTORY_VARIABLE, list_drop_ins
 
     directory = environ.get(DIRECTORY_VARIABLE, "")
     return (
@@ -121,8 +121,8 @@ def read_stored_accounts(directory: str, *, previous: Options | None = None, is_
 
     Set `is_relayed` if a separately started resolver sends the JWTs; its directory may not be visible to this process.
     """
-    from services.shared.config.jwt.pushed_accounts import StoredJwts  # Lazy import: rarely needed.
-    from services.shared.files.jwt_store import read_deleted_jwts, read_jwt_files
+    from natsfleet.shared.config.jwt.pushed_accounts import StoredJwts  # Lazy import: rarely needed.
+    from natsfleet.shared.files.jwt_store import read_deleted_jwts, read_jwt_files
 
     accounts = () if previous is None else previous.accounts
     active_jwts = {account.name: account.claims.jwt for account in accounts if account.claims is not None}
@@ -138,7 +138,7 @@ def _print_output(output: PrintAndExit) -> int:
 
 
 def _run_signal_command(request: str) -> int:
-    from services.cli.signal_command import SignalCommandError, send_signal
+    from natsfleet.cli.signal_command import SignalCommandError, send_signal
 
     try:
         send_signal(request)
@@ -149,8 +149,8 @@ def _run_signal_command(request: str) -> int:
 
 def check_config(flags: FlagOverrides, invocation: Invocation, *, with_summary: bool = False) -> PrintAndExit:
     """Return the output and exit code of `-t`. It accepts what would start, so warnings are only printed."""
-    from services.cli.check import check_startup
-    from services.supervisor.log.banner import list_trust_warnings
+    from natsfleet.cli.check import check_startup
+    from natsfleet.supervisor.log.banner import list_trust_warnings
 
     try:
         loaded = _load(flags, invocation)
@@ -167,7 +167,7 @@ def check_config(flags: FlagOverrides, invocation: Invocation, *, with_summary: 
 def _format_summary(options: Options) -> str:
     import json
 
-    from services.shared.config.summary import summarize
+    from natsfleet.shared.config.summary import summarize
 
     return json.dumps(to_builtins(summarize(options))) + "\n"
 
@@ -207,7 +207,7 @@ def _run(flags: FlagOverrides, invocation: Invocation) -> int:
         options = invocation.adjust(loaded.options)
         _validate_start(options)
     except ConfigError as error:
-        from services.supervisor.site.restart import revert_failed_trial
+        from natsfleet.supervisor.site.restart import revert_failed_trial
 
         revert_failed_trial(str(error))
         return _print_output(build_error_exit(str(error)))
@@ -222,8 +222,8 @@ def _validate_start(options: Options) -> None:
 
     Errors that nats-server only detects during startup are logged later instead.
     """
-    from services.shared.config.validation import validate_options
-    from services.supervisor.node.plan import PlanError, plan_node
+    from natsfleet.shared.config.validation import validate_options
+    from natsfleet.supervisor.node.plan import PlanError, plan_node
 
     try:
         plan_node(options)
@@ -236,7 +236,7 @@ def _validate_start(options: Options) -> None:
 def _check_operator_expiry(options: Options) -> None:
     """A rolling upgrade thus stops before it replaces a node with one that admits nobody."""
     if options.operators.jwts:
-        from services.shared.config.jwt.trusted_accounts import check_any_operator_is_valid
+        from natsfleet.shared.config.jwt.trusted_accounts import check_any_operator_is_valid
 
         check_any_operator_is_valid(options.operators.jwts, now_s=time.time())
 
@@ -249,9 +249,9 @@ def make_config_reloader(
 
     def reload_config(previous: Options) -> ReloadResult:
         nonlocal fallbacks, fallbacks_by_digest
-        from services.shared.config.reload.diff import ReloadRejected, diff_options
-        from services.shared.config.validation import validate_options
-        from services.supervisor.log.banner import list_trust_warnings
+        from natsfleet.shared.config.reload.diff import ReloadRejected, diff_options
+        from natsfleet.shared.config.validation import validate_options
+        from natsfleet.supervisor.log.banner import list_trust_warnings
 
         # The last result counts only if the supervisor has applied it.
         fallbacks = fallbacks_by_digest.get(previous.config_digest, fallbacks)
@@ -293,9 +293,9 @@ def make_config_reloader(
 
 
 def _run_node(options: Options, files: ConfigFiles, reload_config: ReloadFunction, invocation: Invocation) -> NoReturn:
-    from services.cli.redaction import hide_arguments, redact_arguments
-    from services.shared.process.spawn import exit_immediately
-    from services.supervisor.app import LaunchConfig, run_node
+    from natsfleet.cli.redaction import hide_arguments, redact_arguments
+    from natsfleet.shared.process.spawn import exit_immediately
+    from natsfleet.supervisor.app import LaunchConfig, run_node
 
     hide_arguments(redact_arguments)
     launch = LaunchConfig(

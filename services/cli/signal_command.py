@@ -13,9 +13,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.linux.process_table import list_pids, read_process_name
-from services.shared.telemetry.release import SERVER_PROGRAM
-from services.shared.wire.integers import parse_int64
+from natsfleet.shared.linux.process_table import list_pids, read_process_name
+from natsfleet.shared.telemetry.release import SERVER_PROGRAM
+from natsfleet.shared.wire.integers import parse_int64
 
 COMMANDS: Final = {
     "stop": signal.SIGKILL,

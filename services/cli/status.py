@@ -14,8 +14,8 @@ from typing import NotRequired, TypedDict
 from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
-from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
-from services.shared.process.local_nodes import (
+from natsfleet.shared.process.command_line import add_json_option, command_parser, print_json, print_line
+from natsfleet.shared.process.local_nodes import (
     DATA_DIR_VARIABLE,
     find_monitor_token,
     is_linked,
@@ -23,8 +23,8 @@ from services.shared.process.local_nodes import (
     list_temp_run_dirs,
     read_keys,
 )
-from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, is_running, read_records
-from services.supervisor.node.plan import UP_DATA_DIR
+from natsfleet.shared.process.readiness import SUPERVISOR, ReadinessRecord, is_running, read_records
+from natsfleet.supervisor.node.plan import UP_DATA_DIR
 
 
 class NodeSummary(TypedDict):
@@ -126,7 +126,7 @@ def print_status(arguments: list[str], *, environ: Mapping[str, str]) -> int:
 def _add_problems(statuses: list[Status]) -> list[Status]:
     from concurrent.futures import ThreadPoolExecutor
 
-    from services.cli.problems import fetch_problems, format_problems
+    from natsfleet.cli.problems import fetch_problems, format_problems
 
     def add(status: Status) -> Status:
         if not status.monitor_url:

@@ -109,7 +109,7 @@ Cipher suites; those marked with * also need `allow_insecure_cipher_suites: true
 
 def build_tls_help() -> str:
     """Return the TLS help, including every supported cipher suite and curve."""
-    from services.shared.config.schema.tls import CIPHER_SUITES, CURVES, INSECURE_CIPHER_SUITES
+    from natsfleet.shared.config.schema.tls import CIPHER_SUITES, CURVES, INSECURE_CIPHER_SUITES
 
     suites = [*sorted(CIPHER_SUITES), *(f"{name} *" for name in sorted(INSECURE_CIPHER_SUITES))]
     listed = "".join(f"    {name}\n" for name in suites)

@@ -7,15 +7,15 @@ from typing import Final, assert_never
 
 import trio
 
-from services.jetstream_node.main_loop import JetStreamService
-from services.jetstream_node.resources import open_resources
-from services.jetstream_node.storage.directory import describe_denied_access
-from services.jetstream_node.storage.encryption import DecryptionError
-from services.shared.config.options.node import Options
-from services.shared.files.atomic_write import CorruptFileError
-from services.shared.files.directory_lock import DirectoryLockedError
-from services.shared.linux.process import memory_bytes
-from services.shared.process.control import (
+from natsfleet.jetstream_node.main_loop import JetStreamService
+from natsfleet.jetstream_node.resources import open_resources
+from natsfleet.jetstream_node.storage.directory import describe_denied_access
+from natsfleet.jetstream_node.storage.encryption import DecryptionError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.files.atomic_write import CorruptFileError
+from natsfleet.shared.files.directory_lock import DirectoryLockedError
+from natsfleet.shared.linux.process import memory_bytes
+from natsfleet.shared.process.control import (
     AccountLookupDone,
     ControlChannel,
     Failed,
@@ -33,8 +33,8 @@ from services.shared.process.control import (
     StreamsReady,
     create_logger,
 )
-from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.control_task import SupervisorCommand, run_control
+from natsfleet.shared.process.role_plan import RolePlan
 
 SEED_BYTES: Final = 8
 
@@ -74,7 +74,7 @@ def run(plan: RolePlan) -> int:
     log = create_logger(plan, channel)
     try:
         if plan.options.fleet.declarations or plan.options.fleet.edge:
-            from services.jetstream_node.declarations.checks import check_options  # Lazy import: few nodes have any.
+            from natsfleet.jetstream_node.declarations.checks import check_options  # Lazy import: few nodes have any.
 
             check_options(plan.options)
         resources = open_resources(

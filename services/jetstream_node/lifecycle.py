@@ -11,38 +11,38 @@ from typing import Final
 import msgspec
 import trio
 
-from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
-from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
-from services.jetstream_node.cluster.conversion import Conversion
-from services.jetstream_node.cluster.meta_group import MetaGroupListener
-from services.jetstream_node.meta.announcement import decode_announcement
-from services.jetstream_node.meta.entries import Barrier, DeleteStream
-from services.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
-from services.jetstream_node.replicas.notifications import NotificationHandler
-from services.jetstream_node.rpc.coordinator import RpcCoordinator
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.default_limit import FreeSpaceWatch
-from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
-from services.jetstream_node.streams.accounts import limit_storage
-from services.jetstream_node.transport.tags import (
+from natsfleet.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
+from natsfleet.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
+from natsfleet.jetstream_node.cluster.conversion import Conversion
+from natsfleet.jetstream_node.cluster.meta_group import MetaGroupListener
+from natsfleet.jetstream_node.meta.announcement import decode_announcement
+from natsfleet.jetstream_node.meta.entries import Barrier, DeleteStream
+from natsfleet.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
+from natsfleet.jetstream_node.replicas.notifications import NotificationHandler
+from natsfleet.jetstream_node.rpc.coordinator import RpcCoordinator
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.default_limit import FreeSpaceWatch
+from natsfleet.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
+from natsfleet.jetstream_node.streams.accounts import limit_storage
+from natsfleet.jetstream_node.transport.tags import (
     ANNOUNCEMENT_TAG,
     BACKUP_TAG,
     RESPONSE_TAG,
     RPC_TAG,
     USAGE_TAG,
 )
-from services.jetstream_node.wiring import Api, Core
-from services.jetstream_node.worker_events import WorkerEvents
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import (
+from natsfleet.jetstream_node.wiring import Api, Core
+from natsfleet.jetstream_node.worker_events import WorkerEvents
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import (
     PACKET,
     REJECTED_TAG,
     REQUEST_TAG,
     SOLE_REQUEST_TAG,
     Subscription,
 )
-from services.shared.engine.operations import (
+from natsfleet.shared.engine.operations import (
     META,
     BatchLimits,
     EndSyncIntervals,
@@ -52,11 +52,11 @@ from services.shared.engine.operations import (
     SetGuarantees,
     SetMemoryLimits,
 )
-from services.shared.process.control import ControlChannel, Failed
-from services.shared.process.ticks import wait_for_tick
-from services.shared.telemetry.log import Logger
-from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
-from services.shared.wire.internal_subjects import HELLO
+from natsfleet.shared.process.control import ControlChannel, Failed
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
+from natsfleet.shared.wire.internal_subjects import HELLO
 
 TRANSFER_TIMEOUT_S: Final = 2.0
 """Time allowed for leadership transfers on shutdown."""
@@ -302,7 +302,7 @@ class JetStreamNode:
             core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once all nodes can read it")
             nursery.start_soon(maintenance.finalize_when_possible)
         elif core.settings.is_enrolled_site:
-            from services.jetstream_node.site_upgrade import finalize_once_confirmed  # Lazy import: only for a site.
+            from natsfleet.jetstream_node.site_upgrade import finalize_once_confirmed  # Lazy import: only for a site.
 
             core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once it works with its hub")
             nursery.start_soon(finalize_once_confirmed, maintenance, core.registry, core.store)

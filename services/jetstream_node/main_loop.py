@@ -8,25 +8,25 @@ from typing import TYPE_CHECKING, Final, assert_never
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.api.serving.subscriptions import ApiSubscriptions
-from services.jetstream_node.cluster.account_loading import AccountLoading
-from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
-from services.jetstream_node.replicas.transfers import migrate_leaders
-from services.jetstream_node.resources import NodeResources, register_accounts
-from services.jetstream_node.streams.accounts import (
+from natsfleet.jetstream_node.api.serving.subscriptions import ApiSubscriptions
+from natsfleet.jetstream_node.cluster.account_loading import AccountLoading
+from natsfleet.jetstream_node.lifecycle import JetStreamNode, RoleExit
+from natsfleet.jetstream_node.replicas.transfers import migrate_leaders
+from natsfleet.jetstream_node.resources import NodeResources, register_accounts
+from natsfleet.jetstream_node.streams.accounts import (
     AccountWarnings,
     apply_account_limits,
     remove_accounts,
     update_accounts,
 )
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.transport.router_link import RouterLink
-from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG
-from services.jetstream_node.wiring import build_api, build_core, build_monitoring
-from services.shared.accounts.jwt_relay import AccountRelay
-from services.shared.accounts.registry import account_names, restricted_accounts, system_account
-from services.shared.config.options.node import Options, needs_resolver_role
-from services.shared.engine.events import (
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.transport.router_link import RouterLink
+from natsfleet.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG
+from natsfleet.jetstream_node.wiring import build_api, build_core, build_monitoring
+from natsfleet.shared.accounts.jwt_relay import AccountRelay
+from natsfleet.shared.accounts.registry import account_names, restricted_accounts, system_account
+from natsfleet.shared.config.options.node import Options, needs_resolver_role
+from natsfleet.shared.engine.events import (
     ConnectionClosed,
     Delivery,
     Event,
@@ -34,10 +34,10 @@ from services.shared.engine.events import (
     PeerInfoReceived,
     SlowConsumer,
 )
-from services.shared.engine.messages import REQUEST_TAG, Subscription
-from services.shared.engine.operations import HearHub
-from services.shared.files.atomic_write import CorruptFileError
-from services.shared.process.control import (
+from natsfleet.shared.engine.messages import REQUEST_TAG, Subscription
+from natsfleet.shared.engine.operations import HearHub
+from natsfleet.shared.files.atomic_write import CorruptFileError
+from natsfleet.shared.process.control import (
     AccountLookupDone,
     ControlChannel,
     Finished,
@@ -54,21 +54,21 @@ from services.shared.process.control import (
     Stop,
     StreamsReady,
 )
-from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
-from services.shared.process.stall_detector import StallDetector, StepCount
-from services.shared.process.usage_reports import report_usage
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.role_link.info import is_link
-from services.shared.system.server_info import server_info
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP, ROLE_USAGE
+from natsfleet.shared.process.control_task import SupervisorCommand, run_control
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
+from natsfleet.shared.process.stall_detector import StallDetector, StepCount
+from natsfleet.shared.process.usage_reports import report_usage
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.role_link.info import is_link
+from natsfleet.shared.system.server_info import server_info
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP, ROLE_USAGE
 
 if TYPE_CHECKING:
-    from services.jetstream_node.declarations.applier import DeclarationApplier
-    from services.jetstream_node.transport.raft_connections import RaftConnections
-    from services.shared.config.jwt.account_changes import AccountChanges
-    from services.shared.system.reports import UnappliedDeclaration
+    from natsfleet.jetstream_node.declarations.applier import DeclarationApplier
+    from natsfleet.jetstream_node.transport.raft_connections import RaftConnections
+    from natsfleet.shared.config.jwt.account_changes import AccountChanges
+    from natsfleet.shared.system.reports import UnappliedDeclaration
 
 EVENTS_MAX: Final = 64
 """Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
@@ -273,7 +273,7 @@ class JetStreamService:
 
     def _configure_declarations(self, options: Options) -> None:
         if self._declarations is None and (options.fleet.declarations or options.fleet.edge):
-            from services.jetstream_node.declarations.applier import (
+            from natsfleet.jetstream_node.declarations.applier import (
                 DeclarationApplier,  # Lazy import: few nodes have any.
             )
 
@@ -450,6 +450,6 @@ def _build_raft_connections(plan: RolePlan, resources: NodeResources, *, standal
     """A router can pass a socket only to a role under the same supervisor."""
     if plan.options.cluster is None or standalone or plan.is_separate:
         return None
-    from services.jetstream_node.transport.raft_connections import RaftConnections  # Lazy import: it loads TLS.
+    from natsfleet.jetstream_node.transport.raft_connections import RaftConnections  # Lazy import: it loads TLS.
 
     return RaftConnections(LinkDialer(plan, resources.log), resources.engine, plan.options.cluster.tls, resources.log)

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.bootstrap import new_meta_id
-from services.jetstream_node.storage.default_limit import DEFAULT_LIMIT_FRACTION, is_nearly_full, measure_default_limit
-from services.jetstream_node.storage.directory import (
+from natsfleet.jetstream_node.meta.bootstrap import new_meta_id
+from natsfleet.jetstream_node.storage.default_limit import DEFAULT_LIMIT_FRACTION, is_nearly_full, measure_default_limit
+from natsfleet.jetstream_node.storage.directory import (
     DIRECTORY,
     check_foreign_streams,
     choose_store_dir,
@@ -22,22 +22,22 @@ from services.jetstream_node.storage.directory import (
     lock_temporary_store,
     temporary_store_dir,
 )
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
-from services.jetstream_node.storage.key_files import read_keys
-from services.jetstream_node.storage.meta_store import read_meta_state
-from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
-from services.shared.accounts.registry import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
-from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.node import Options
-from services.shared.engine.limits import default_pending_bytes, engine_limits
-from services.shared.engine.native import ForwardingEngine, StreamWorker
-from services.shared.engine.operations import SetMetaId
-from services.shared.files.atomic_write import CorruptFileError
-from services.shared.linux.mounts import read_mount
-from services.shared.linux.process import cpu_limit
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import ClusterSubjects
-from services.shared.wire.lines import escape_argument
+from natsfleet.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from natsfleet.jetstream_node.storage.key_files import read_keys
+from natsfleet.jetstream_node.storage.meta_store import read_meta_state
+from natsfleet.jetstream_node.storage.node_file import MANIFEST, NodeFile
+from natsfleet.shared.accounts.registry import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
+from natsfleet.shared.cluster.advertised import configured_cluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.limits import default_pending_bytes, engine_limits
+from natsfleet.shared.engine.native import ForwardingEngine, StreamWorker
+from natsfleet.shared.engine.operations import SetMetaId
+from natsfleet.shared.files.atomic_write import CorruptFileError
+from natsfleet.shared.linux.mounts import read_mount
+from natsfleet.shared.linux.process import cpu_limit
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import ClusterSubjects
+from natsfleet.shared.wire.lines import escape_argument
 
 PROCESSES_BYTES: Final = 112 << 20
 """The roles of an idle node, and their buffers of fixed size."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from services.jetstream_node.api.maintenance import Maintenance
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Registry, Stream
-from services.shared.engine import queries
-from services.shared.process.ticks import wait_for_tick
-from services.shared.wire.edge import MIRROR_API
-from services.shared.wire.jetstream_values import COPY_KEY
+from natsfleet.jetstream_node.api.maintenance import Maintenance
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Registry, Stream
+from natsfleet.shared.engine import queries
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.wire.edge import MIRROR_API
+from natsfleet.shared.wire.jetstream_values import COPY_KEY
 
 CHECK_INTERVAL_S: Final = 5.0
 

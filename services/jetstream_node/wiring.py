@@ -9,79 +9,79 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.backups import BackupHandlers
-from services.jetstream_node.api.handlers.cluster import ClusterHandlers
-from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
-from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
-from services.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
-from services.jetstream_node.api.handlers.rescue import RescueHandler
-from services.jetstream_node.api.handlers.staged_streams import StagedStreams
-from services.jetstream_node.api.handlers.stream_export import ExportHandler
-from services.jetstream_node.api.handlers.stream_import import ImportHandler
-from services.jetstream_node.api.handlers.stream_plan import PlanHandler
-from services.jetstream_node.api.handlers.streams import StreamHandlers
-from services.jetstream_node.api.maintenance import Maintenance
-from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.api.meta_leader.moves import StreamMover
-from services.jetstream_node.api.meta_leader.node_removal import NodeRemover
-from services.jetstream_node.api.serving.backup_access import BackupAccess
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
-from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
-from services.jetstream_node.api.serving.engine_reads import EngineReads
-from services.jetstream_node.api.serving.routing import RequestRouter
-from services.jetstream_node.api.serving.server import ApiServer
-from services.jetstream_node.api.serving.terms import RequestTerms
-from services.jetstream_node.backup.aborted_restores import RestoreWatch
-from services.jetstream_node.backup.transfer import BackupTransfers
-from services.jetstream_node.cluster.account_loading import AccountLoading
-from services.jetstream_node.cluster.api_counts import ApiCountExchange
-from services.jetstream_node.cluster.info import ClusterContext
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.meta_group import MetaGroup
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.cluster.roster import Roster
-from services.jetstream_node.cluster.usage_exchange import UsageExchange
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.state_machine import AssignmentChange
-from services.jetstream_node.monitoring.collector import StatsCollector
-from services.jetstream_node.monitoring.findings import Inspector
-from services.jetstream_node.monitoring.groupz import GroupReporter
-from services.jetstream_node.monitoring.health import HealthMonitor
-from services.jetstream_node.monitoring.incidents import IncidentReporter
-from services.jetstream_node.monitoring.pages import MonitoringPages
-from services.jetstream_node.monitoring.streamz import StreamLister
-from services.jetstream_node.monitoring.survey import Surveyor
-from services.jetstream_node.monitoring.system_endpoints import SystemEndpoints
-from services.jetstream_node.replicas.claims import Claims
-from services.jetstream_node.replicas.disk_stalls import DiskStallWatch
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.replicas.swaps import Swaps
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.resources import NodeResources, cluster_subjects
-from services.jetstream_node.rpc.handlers import RpcHandlers
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.rpc.server import RpcServer
-from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage.key_files import KeyRotation
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Account, Registry
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.subjects import DeadLetterSubjects
-from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.publisher import Publisher, WakeupBatcher
-from services.jetstream_node.transport.requester import Requester
-from services.jetstream_node.transport.router_link import RouterLink
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import Identity
-from services.shared.system.reports import RaftConnection, UnappliedDeclaration
-from services.shared.system.server_info import ServerInfo
-from services.shared.telemetry.release import STORE_FORMAT_MAX
+from natsfleet.jetstream_node.api.handlers.backups import BackupHandlers
+from natsfleet.jetstream_node.api.handlers.cluster import ClusterHandlers
+from natsfleet.jetstream_node.api.handlers.consumers import ConsumerHandlers
+from natsfleet.jetstream_node.api.handlers.metadata_check import MetadataCheck
+from natsfleet.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
+from natsfleet.jetstream_node.api.handlers.rescue import RescueHandler
+from natsfleet.jetstream_node.api.handlers.staged_streams import StagedStreams
+from natsfleet.jetstream_node.api.handlers.stream_export import ExportHandler
+from natsfleet.jetstream_node.api.handlers.stream_import import ImportHandler
+from natsfleet.jetstream_node.api.handlers.stream_plan import PlanHandler
+from natsfleet.jetstream_node.api.handlers.streams import StreamHandlers
+from natsfleet.jetstream_node.api.maintenance import Maintenance
+from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover
+from natsfleet.jetstream_node.api.meta_leader.node_removal import NodeRemover
+from natsfleet.jetstream_node.api.serving.backup_access import BackupAccess
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiDispatcher
+from natsfleet.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
+from natsfleet.jetstream_node.api.serving.engine_reads import EngineReads
+from natsfleet.jetstream_node.api.serving.routing import RequestRouter
+from natsfleet.jetstream_node.api.serving.server import ApiServer
+from natsfleet.jetstream_node.api.serving.terms import RequestTerms
+from natsfleet.jetstream_node.backup.aborted_restores import RestoreWatch
+from natsfleet.jetstream_node.backup.transfer import BackupTransfers
+from natsfleet.jetstream_node.cluster.account_loading import AccountLoading
+from natsfleet.jetstream_node.cluster.api_counts import ApiCountExchange
+from natsfleet.jetstream_node.cluster.info import ClusterContext
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.meta_group import MetaGroup
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.cluster.roster import Roster
+from natsfleet.jetstream_node.cluster.usage_exchange import UsageExchange
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange
+from natsfleet.jetstream_node.monitoring.collector import StatsCollector
+from natsfleet.jetstream_node.monitoring.findings import Inspector
+from natsfleet.jetstream_node.monitoring.groupz import GroupReporter
+from natsfleet.jetstream_node.monitoring.health import HealthMonitor
+from natsfleet.jetstream_node.monitoring.incidents import IncidentReporter
+from natsfleet.jetstream_node.monitoring.pages import MonitoringPages
+from natsfleet.jetstream_node.monitoring.streamz import StreamLister
+from natsfleet.jetstream_node.monitoring.survey import Surveyor
+from natsfleet.jetstream_node.monitoring.system_endpoints import SystemEndpoints
+from natsfleet.jetstream_node.replicas.claims import Claims
+from natsfleet.jetstream_node.replicas.disk_stalls import DiskStallWatch
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.replicas.swaps import Swaps
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.jetstream_node.resources import NodeResources, cluster_subjects
+from natsfleet.jetstream_node.rpc.handlers import RpcHandlers
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.rpc.server import RpcServer
+from natsfleet.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from natsfleet.jetstream_node.storage.key_files import KeyRotation
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.subjects import DeadLetterSubjects
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.jetstream_node.transport.publisher import Publisher, WakeupBatcher
+from natsfleet.jetstream_node.transport.requester import Requester
+from natsfleet.jetstream_node.transport.router_link import RouterLink
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.system.reports import RaftConnection, UnappliedDeclaration
+from natsfleet.shared.system.server_info import ServerInfo
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX
 
 
 class Core(Struct, frozen=True, kw_only=True):

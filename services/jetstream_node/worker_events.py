@@ -7,19 +7,19 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.meta_group import MetaGroup
-from services.jetstream_node.meta.entries import MetaEntry
-from services.jetstream_node.meta.state_machine import AssignmentChange, SnapshotReader
-from services.jetstream_node.monitoring.incidents import IncidentReporter
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.storage.key_files import KeyRotation
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.received_snapshots import ReceivedSnapshots
-from services.jetstream_node.storage.worker_client import NodeEvent
-from services.shared.engine.operations import META
-from services.shared.engine.stream_events import (
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.meta_group import MetaGroup
+from natsfleet.jetstream_node.meta.entries import MetaEntry
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, SnapshotReader
+from natsfleet.jetstream_node.monitoring.incidents import IncidentReporter
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.jetstream_node.storage.key_files import KeyRotation
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.received_snapshots import ReceivedSnapshots
+from natsfleet.jetstream_node.storage.worker_client import NodeEvent
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.engine.stream_events import (
     Incident,
     IncidentReported,
     MembershipChanged,

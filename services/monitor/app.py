@@ -12,19 +12,19 @@ from typing import Final
 
 import uvicorn
 
-from services.monitor.cluster.endpoints import safe_to_stop, why_quorum, why_stall
-from services.monitor.explain import why_delivery, why_permission
-from services.monitor.metrics.endpoint import MetricsEndpoint
-from services.monitor.on_demand import OnDemand
-from services.monitor.system.client import ServerQueryClient
-from services.monitor.system.router_connection import RouterConnection
-from services.monitor.web.site import Site
-from services.shared.config.options.node import Options, OtlpOptions
-from services.shared.linux.process import schedule_batch
-from services.shared.linux.usage import node_usage
-from services.shared.net.https import ServerContexts
-from services.shared.net.web_server import WebServer, build_uvicorn_config
-from services.shared.process.control import (
+from natsfleet.monitor.cluster.endpoints import safe_to_stop, why_quorum, why_stall
+from natsfleet.monitor.explain import why_delivery, why_permission
+from natsfleet.monitor.metrics.endpoint import MetricsEndpoint
+from natsfleet.monitor.on_demand import OnDemand
+from natsfleet.monitor.system.client import ServerQueryClient
+from natsfleet.monitor.system.router_connection import RouterConnection
+from natsfleet.monitor.web.site import Site
+from natsfleet.shared.config.options.node import Options, OtlpOptions
+from natsfleet.shared.linux.process import schedule_batch
+from natsfleet.shared.linux.usage import node_usage
+from natsfleet.shared.net.https import ServerContexts
+from natsfleet.shared.net.web_server import WebServer, build_uvicorn_config
+from natsfleet.shared.process.control import (
     ChangeAccounts,
     ChannelClosedError,
     ControlChannel,
@@ -35,12 +35,12 @@ from services.shared.process.control import (
     Stop,
     create_logger,
 )
-from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
-from services.shared.process.usage_reports import report_usage
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.telemetry.boundary import Boundary, report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import ROLE_USAGE, TRACES
+from natsfleet.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
+from natsfleet.shared.process.usage_reports import report_usage
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.telemetry.boundary import Boundary, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import ROLE_USAGE, TRACES
 
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
@@ -127,7 +127,7 @@ def _build_apps(
         apps[MONITORING_LISTENER] = configure(_build_site(plan, router.servers, console, log).build_app())
     if PROFILE_LISTENER in plan.sockets:
         # Imported lazily: only needed with a profiling port.
-        from services.monitor.web.pprof import PprofSite
+        from natsfleet.monitor.web.pprof import PprofSite
 
         profiles = PprofSite(router.link, server_id=lambda: router.servers.local.id)
         apps[PROFILE_LISTENER] = configure(profiles.build_app())
@@ -198,7 +198,7 @@ async def _export_spans(options: OtlpOptions, router: RouterConnection, log: Log
 
     When it is cancelled, it sends the spans that are still queued.
     """
-    from services.monitor.spans import SpanExporter  # Lazy import: large library.
+    from natsfleet.monitor.spans import SpanExporter  # Lazy import: large library.
 
     exporter = SpanExporter(options, server_name=router.servers.local.name)
 

@@ -9,10 +9,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 from starlette.requests import Request
 
-from services.monitor.system.client import NoSuchServerError, ServerQueryClient
-from services.monitor.system.reports import resolve_account
-from services.monitor.web.responses import HttpResponse, render_reply
-from services.shared.wire.json_text import encode_json
+from natsfleet.monitor.system.client import NoSuchServerError, ServerQueryClient
+from natsfleet.monitor.system.reports import resolve_account
+from natsfleet.monitor.web.responses import HttpResponse, render_reply
+from natsfleet.shared.wire.json_text import encode_json
 
 PERMISSION_PARAMS: Final = ("user", "subject", "op", "queue")
 DELIVERY_PARAMS: Final = ("account", "subject")

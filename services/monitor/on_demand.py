@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from services.monitor.console.access.local_link import LocalLink, is_login_offered
-from services.monitor.system.client import ServerQueryClient
-from services.monitor.system.history import History
-from services.monitor.web.endpoints import normalize_base_path
-from services.monitor.web.responses import HttpResponse, render_error
-from services.monitor.web.site import Site
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import RolePlan
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.telemetry.log import Logger
+from natsfleet.monitor.console.access.local_link import LocalLink, is_login_offered
+from natsfleet.monitor.system.client import ServerQueryClient
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.web.endpoints import normalize_base_path
+from natsfleet.monitor.web.responses import HttpResponse, render_error
+from natsfleet.monitor.web.site import Site
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.monitor.console.access.gate import Gate
-    from services.monitor.console.endpoints import Console
-    from services.monitor.console.summary import Summary
-    from services.monitor.problems.watcher import ProblemWatcher
+    from natsfleet.monitor.console.access.gate import Gate
+    from natsfleet.monitor.console.endpoints import Console
+    from natsfleet.monitor.console.summary import Summary
+    from natsfleet.monitor.problems.watcher import ProblemWatcher
 
 _CONSOLE_ENDPOINTS: Final = ("page", "link", "login", "logout", "request")
 _LOGIN_REQUIRED: Final = (
@@ -65,28 +65,28 @@ class OnDemand:
 
     @cached_property
     def _gate(self) -> Gate:
-        from services.monitor.console.access.gate import Gate
-        from services.monitor.console.access.sessions import Sessions
-        from services.monitor.console.access.visitors import Visitors
+        from natsfleet.monitor.console.access.gate import Gate
+        from natsfleet.monitor.console.access.sessions import Sessions
+        from natsfleet.monitor.console.access.visitors import Visitors
 
         sessions = Sessions(lambda: self._options, LinkDialer(self._plan, self._log), self._servers)
         return Gate(self._plan, Visitors(self._plan), sessions, self._link, self._log)
 
     @cached_property
     def _watcher(self) -> ProblemWatcher:
-        from services.monitor.problems.watcher import ProblemWatcher
+        from natsfleet.monitor.problems.watcher import ProblemWatcher
 
         return ProblemWatcher(self._servers, self._history)
 
     @cached_property
     def _summary(self) -> Summary:
-        from services.monitor.console.summary import Summary
+        from natsfleet.monitor.console.summary import Summary
 
         return Summary(self._servers, self._watcher)
 
     @cached_property
     def _console(self) -> Console:
-        from services.monitor.console.endpoints import Console
+        from natsfleet.monitor.console.endpoints import Console
 
         return Console(self._plan, self._servers, self._history, self._watcher, self._gate, self._log)
 

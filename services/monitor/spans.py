@@ -17,10 +17,10 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from opentelemetry.trace import Span, SpanKind, StatusCode, get_current_span, set_span_in_context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from services.shared.config.options.node import OtlpOptions
-from services.shared.system.exported_traces import ExportedTrace
-from services.shared.telemetry.release import PRODUCT_VERSION
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.config.options.node import OtlpOptions
+from natsfleet.shared.system.exported_traces import ExportedTrace
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 QUEUED_SPANS_MAX: Final = 16_384
 SEND_DELAY_MS: Final = 1000

@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 
 import trio
 
-from services.shared.config.jwt.account_changes import AccountChanges
-from services.shared.config.jwt.active_accounts import accounts_named_by_links, summarize_account, take_parsed
-from services.shared.config.options.node import Options
-from services.shared.process.control import ApplyJwts, ReloadOutcome
+from natsfleet.shared.config.jwt.account_changes import AccountChanges
+from natsfleet.shared.config.jwt.active_accounts import accounts_named_by_links, summarize_account, take_parsed
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import ApplyJwts, ReloadOutcome
 
 
 class _Batch:

@@ -7,12 +7,12 @@ import time
 
 import trio
 
-from services.resolver.server import Resolver
-from services.resolver.store import ClaimsStore
-from services.shared.config.options.node import Options, needs_resolver_role
-from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
-from services.shared.process.control import ControlChannel, Failed, create_logger
-from services.shared.process.role_plan import RolePlan
+from natsfleet.resolver.server import Resolver
+from natsfleet.resolver.store import ClaimsStore
+from natsfleet.shared.config.options.node import Options, needs_resolver_role
+from natsfleet.shared.files.directory_lock import DirectoryLockedError, lock_directory
+from natsfleet.shared.process.control import ControlChannel, Failed, create_logger
+from natsfleet.shared.process.role_plan import RolePlan
 
 LOCK_TIMEOUT_S = 2.0
 """How long to wait for a previous process to release the directory lock."""

@@ -12,22 +12,22 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.resolver.profiles import select_profile
-from services.resolver.store import ClaimsStore, StoreFullError
-from services.shared.config.jwt.account_claims import build_account_options
-from services.shared.config.jwt.active_accounts import cache_parsed
-from services.shared.config.options.operators import OperatorOptions
-from services.shared.identity.errors import SUPERSEDED, ClaimsError
-from services.shared.identity.jwt_validation import (
+from natsfleet.resolver.profiles import select_profile
+from natsfleet.resolver.store import ClaimsStore, StoreFullError
+from natsfleet.shared.config.jwt.account_claims import build_account_options
+from natsfleet.shared.config.jwt.active_accounts import cache_parsed
+from natsfleet.shared.config.options.operators import OperatorOptions
+from natsfleet.shared.identity.errors import SUPERSEDED, ClaimsError
+from natsfleet.shared.identity.jwt_validation import (
     ANY_KIND,
     Claims,
     get_strings,
     read_issue_time_s,
     verify_jwt,
 )
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.system.server_info import ServerBlock
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.system.server_info import ServerBlock
+from natsfleet.shared.wire.json_text import encode_json
 
 STATUS_OK: Final = 200
 STATUS_ERROR: Final = 500

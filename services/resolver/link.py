@@ -10,11 +10,11 @@ from typing import Final
 
 import trio
 
-from services.resolver.parser import MessageParser
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.role_link.trio_dialer import dial_router
-from services.shared.wire.client_protocol import Message, encode_publish
-from services.shared.wire.lines import encode_operation, is_argument
+from natsfleet.resolver.parser import MessageParser
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.role_link.trio_dialer import dial_router
+from natsfleet.shared.wire.client_protocol import Message, encode_publish
+from natsfleet.shared.wire.lines import encode_operation, is_argument
 
 RECONNECT_DELAY_S: Final = 0.05
 _READ_BYTES: Final = 1 << 16

@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from services.resolver.activation import AccountActivator
-from services.resolver.claims_handler import ClaimsHandler
-from services.resolver.lookups import FetchError
-from services.resolver.store import ClaimsStore
-from services.shared.config.jwt.active_accounts import summarize_account
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.plurals import counted
+from natsfleet.resolver.activation import AccountActivator
+from natsfleet.resolver.claims_handler import ClaimsHandler
+from natsfleet.resolver.lookups import FetchError
+from natsfleet.resolver.store import ClaimsStore
+from natsfleet.shared.config.jwt.active_accounts import summarize_account
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.plurals import counted
 
 DEPENDENCIES_MAX: Final = 1000
 """Maximum number of accounts visited when following imports."""

@@ -8,13 +8,13 @@ from typing import Final
 import httpx
 import trio
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.files.jwt_store import decode_jwt
-from services.shared.net.https import build_client_context, describe_http_error
-from services.shared.net.requester import Publish, Requester
-from services.shared.net.tls_files import load_roots
-from services.shared.wire.client_protocol import Message
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.files.jwt_store import decode_jwt
+from natsfleet.shared.net.https import build_client_context, describe_http_error
+from natsfleet.shared.net.requester import Publish, Requester
+from natsfleet.shared.net.tls_files import load_roots
+from natsfleet.shared.wire.client_protocol import Message
+from natsfleet.shared.wire.quote import quote
 
 NOT_FOUND_GRACE_S: Final = 0.5
 """How long to wait for other servers after the first "not found" response."""

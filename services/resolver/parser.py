@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.wire.client_protocol import Delivered, Message, ServerParser
+from natsfleet.shared.wire.client_protocol import Delivered, Message, ServerParser
 
 _LINE_BYTES_MAX: Final = 16 << 20
 """Another server may send lines of 16 times `max_control_line`."""

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.options.operators import OperatorOptions
+from natsfleet.shared.config.options.operators import OperatorOptions
 
 _ACCOUNT_UPDATE_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE", "$SYS.ACCOUNT.*.CLAIMS.UPDATE")
 

@@ -12,13 +12,13 @@ from typing import Final
 import msgspec
 import trio
 
-from services.resolver.link import RouterLink
-from services.shared.net.requester import Requester
-from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.wire import internal_subjects as subjects
-from services.shared.wire.client_protocol import Message
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.resolver.link import RouterLink
+from natsfleet.shared.net.requester import Requester
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.wire import internal_subjects as subjects
+from natsfleet.shared.wire.client_protocol import Message
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 ACK_TIMEOUT_S: Final = 5.0
 

@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
-from services.resolver.activation import AccountActivator
-from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
-from services.resolver.link import RouterLink
-from services.resolver.loader import AccountLoader
-from services.resolver.lookups import FetchError, PeerLookups, UrlLookups
-from services.resolver.profiles import select_profile
-from services.resolver.store import ClaimsStore
-from services.shared.config.jwt.active_accounts import accounts_named_by_links
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import ResolverDirectory
-from services.shared.files.jwt_store import decode_jwt
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.process.control import (
+from natsfleet.resolver.activation import AccountActivator
+from natsfleet.resolver.claims_handler import ClaimsHandler, ClaimsResult
+from natsfleet.resolver.link import RouterLink
+from natsfleet.resolver.loader import AccountLoader
+from natsfleet.resolver.lookups import FetchError, PeerLookups, UrlLookups
+from natsfleet.resolver.profiles import select_profile
+from natsfleet.resolver.store import ClaimsStore
+from natsfleet.shared.config.jwt.active_accounts import accounts_named_by_links
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.operators import ResolverDirectory
+from natsfleet.shared.files.jwt_store import decode_jwt
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.process.control import (
     AccountLookupDone,
     ControlChannel,
     Failed,
@@ -38,21 +38,21 @@ from services.shared.process.control import (
     Stop,
     StreamsReady,
 )
-from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_ROLE, RolePlan
-from services.shared.process.stall_detector import StallDetector
-from services.shared.process.usage_reports import report_usage
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.system.server_info import ServerBlock, server_info
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.client_protocol import Message
-from services.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS, ROLE_USAGE
-from services.shared.wire.quote import quote
+from natsfleet.shared.process.control_task import SupervisorCommand, run_control
+from natsfleet.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_ROLE, RolePlan
+from natsfleet.shared.process.stall_detector import StallDetector
+from natsfleet.shared.process.usage_reports import report_usage
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.system.server_info import ServerBlock, server_info
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.client_protocol import Message
+from natsfleet.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS, ROLE_USAGE
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.resolver.account_server.listener import AccountServer
-    from services.resolver.relay import Relay
+    from natsfleet.resolver.account_server.listener import AccountServer
+    from natsfleet.resolver.relay import Relay
 
 SECOND_NS: Final = 1_000_000_000
 INTERVAL_MIN_S: Final = 1.0
@@ -106,7 +106,7 @@ class Resolver:
         self._link_connected.set()
 
     def _make_relay(self) -> Relay:
-        from services.resolver.relay import Relay  # Lazy import: rarely used.
+        from natsfleet.resolver.relay import Relay  # Lazy import: rarely used.
 
         relay = Relay(
             self._dialer,
@@ -122,8 +122,8 @@ class Resolver:
         if options is None or self._account_server_fd is None:
             return None
         # Lazy import of the HTTP server.
-        from services.resolver.account_server.accounts import AccountService
-        from services.resolver.account_server.listener import AccountServer
+        from natsfleet.resolver.account_server.accounts import AccountService
+        from natsfleet.resolver.account_server.listener import AccountServer
 
         accounts = AccountService(self._store, self._loader, self._link, handler=lambda: self._handler)
         operator_jwt = next(iter(self._options.operators.jwts), "")

@@ -10,17 +10,17 @@ from functools import reduce
 from operator import xor
 from typing import Final
 
-from services.shared.config.options.operators import ResolverDirectory
-from services.shared.files.atomic_write import fsync_directory
-from services.shared.files.jwt_store import (
+from natsfleet.shared.config.options.operators import ResolverDirectory
+from natsfleet.shared.files.atomic_write import fsync_directory
+from natsfleet.shared.files.jwt_store import (
     delete_jwt_file,
     read_deleted_jwts,
     read_jwt_files,
     record_delete,
     write_jwt_file,
 )
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import decode_unverified, get_claim, read_issue_time_s
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import decode_unverified, get_claim, read_issue_time_s
 
 DIGEST_BYTES: Final = 32
 SECOND_NS: Final = 1_000_000_000

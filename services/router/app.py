@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 
-from services.router.startup import ENTROPY_BYTES, build_core
-from services.shared.process import garbage
-from services.shared.process.control import ControlChannel, Failed, create_logger
-from services.shared.process.role_plan import RolePlan
+from natsfleet.router.startup import ENTROPY_BYTES, build_core
+from natsfleet.shared.process import garbage
+from natsfleet.shared.process.control import ControlChannel, Failed, create_logger
+from natsfleet.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:
@@ -27,7 +27,7 @@ def run(plan: RolePlan) -> int:
     # Importing trio is slow, so do it after the engine has started sending INFO to clients.
     import trio
 
-    from services.router.server import serve
+    from natsfleet.router.server import serve
 
     garbage.resume()
     trio.run(serve, plan, channel, core)

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, ListenerKind
-from services.router.cluster.gateways import build_gateway_identity, build_gateway_tls
-from services.router.config.compiler import (
+from natsfleet.router.auth.directory import SYNTHETIC_SECRET_CHARS, ListenerKind
+from natsfleet.router.cluster.gateways import build_gateway_identity, build_gateway_tls
+from natsfleet.router.config.compiler import (
     compile_router_config,
     enabled_cluster,
     enabled_gateway,
     initial_advertised_cluster,
 )
-from services.router.leafnodes.setup import compile_leafnode_config
-from services.router.listeners.config import compile_listener_config
-from services.router.ocsp.settings import compile_ocsp
-from services.shared.cluster.routes.engine_transport import build_route_tls
-from services.shared.process.role_plan import MQTT_LISTENER, WEBSOCKET_LISTENER, RolePlan
+from natsfleet.router.leafnodes.setup import compile_leafnode_config
+from natsfleet.router.listeners.config import compile_listener_config
+from natsfleet.router.ocsp.settings import compile_ocsp
+from natsfleet.shared.cluster.routes.engine_transport import build_route_tls
+from natsfleet.shared.process.role_plan import MQTT_LISTENER, WEBSOCKET_LISTENER, RolePlan
 
 
 def check_plan(plan: RolePlan) -> None:
@@ -42,6 +42,6 @@ def check_plan(plan: RolePlan) -> None:
         compile_leafnode_config(plan, options, config.directory)
     compile_ocsp(options)
     if options.fleet.issuers:
-        from services.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
+        from natsfleet.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
 
         prepare_issuers(options)

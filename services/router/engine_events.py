@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import trio
 
-from services.router.auth.callout.subjects import is_callout_message
-from services.router.connections.history import ClosedConnection
-from services.router.connections.metadata import (
+from natsfleet.router.auth.callout.subjects import is_callout_message
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.connections.metadata import (
     client_from_accept,
     decode_metadata,
     log_prefix_from_metadata,
     pending_metadata,
 )
-from services.router.lifecycle.core import RouterCore
-from services.router.system.client import format_payload
-from services.router.system.service import SystemService
-from services.shared.engine.events import (
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.client import format_payload
+from natsfleet.router.system.service import SystemService
+from natsfleet.shared.engine.events import (
     AutoUnsubscribed,
     ClientAdmitted,
     ClientInfoReceived,
@@ -41,16 +41,16 @@ from services.shared.engine.events import (
     TraceReported,
     UnknownAccountUsed,
 )
-from services.shared.role_link.info import is_link
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.shared.role_link.info import is_link
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.service import LeafnodeService
+    from natsfleet.router.leafnodes.service import LeafnodeService
 
 _SLOW = (CloseReason.SLOW_CONSUMER_PENDING_BYTES, CloseReason.SLOW_CONSUMER_WRITE_DEADLINE)
 _QUIET = (CloseReason.CLIENT_CLOSED, CloseReason.READ_ERROR, CloseReason.WRITE_ERROR)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from services.router.auth.directory import ConnectionType
-from services.router.connections.metadata import decode_metadata
-from services.router.lifecycle.core import RouterCore
-from services.router.system.topology import Topology
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.net.tls import matches_pins
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import ConnectionType
+from natsfleet.router.connections.metadata import decode_metadata
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.topology import Topology
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.net.tls import matches_pins
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 def close_unpinned(core: RouterCore, topology: Topology, *, old: Options, new: Options) -> None:

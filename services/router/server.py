@@ -8,28 +8,28 @@ from typing import TYPE_CHECKING, assert_never
 
 import trio
 
-from services.router.auth.directory import ListenerKind
-from services.router.auth.login_waits import AccountLookup, LoginWaits
-from services.router.auth.opening_accounts import OpeningAccounts
-from services.router.cluster.service import ClusterService
-from services.router.config.compiler import enabled_cluster, enabled_mqtt, waits_for_jetstream
-from services.router.connections.info_updates import broadcast_info
-from services.router.engine_events import EventDispatcher
-from services.router.leafnodes.launcher import LeafnodeLauncher
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.live_config import LiveConfig
-from services.router.lifecycle.shutdown import close_clients, evict_clients, flush_servers
-from services.router.listeners.client_listeners import ClientListeners
-from services.router.listeners.client_setup import ClientSetup
-from services.router.ocsp.service import OcspService
-from services.router.pinned_certificates import close_unpinned
-from services.router.role_links.node_roles import NodeRoles
-from services.router.system.callout_requests import CalloutRequests
-from services.router.system.service import SystemService
-from services.router.system.topology import Topology
-from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
-from services.shared.config.options.node import Options
-from services.shared.process.control import (
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.auth.login_waits import AccountLookup, LoginWaits
+from natsfleet.router.auth.opening_accounts import OpeningAccounts
+from natsfleet.router.cluster.service import ClusterService
+from natsfleet.router.config.compiler import enabled_cluster, enabled_mqtt, waits_for_jetstream
+from natsfleet.router.connections.info_updates import broadcast_info
+from natsfleet.router.engine_events import EventDispatcher
+from natsfleet.router.leafnodes.launcher import LeafnodeLauncher
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.router.lifecycle.shutdown import close_clients, evict_clients, flush_servers
+from natsfleet.router.listeners.client_listeners import ClientListeners
+from natsfleet.router.listeners.client_setup import ClientSetup
+from natsfleet.router.ocsp.service import OcspService
+from natsfleet.router.pinned_certificates import close_unpinned
+from natsfleet.router.role_links.node_roles import NodeRoles
+from natsfleet.router.system.callout_requests import CalloutRequests
+from natsfleet.router.system.service import SystemService
+from natsfleet.router.system.topology import Topology
+from natsfleet.shared.cluster.advertised import AdvertisedCluster, configured_cluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import (
     AccountLookupDone,
     ControlChannel,
     Failed,
@@ -48,23 +48,23 @@ from services.shared.process.control import (
     Stop,
     StreamsReady,
 )
-from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import LEAF_LISTENER, MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
-from services.shared.process.stall_detector import StallDetector
+from natsfleet.shared.process.control_task import SupervisorCommand, run_control
+from natsfleet.shared.process.role_plan import LEAF_LISTENER, MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
+from natsfleet.shared.process.stall_detector import StallDetector
 
 if TYPE_CHECKING:
-    from services.router.auth.issuers.service import PreparedIssuer
-    from services.router.cluster.shared_accounts import SharedAccounts
-    from services.router.edge.service import EdgeService
-    from services.router.edge.settings.hub_channel import HubChannel
-    from services.router.edge.settings.service import SettingsService
-    from services.router.edge.template_file import TemplateFile
-    from services.router.leafnodes.service import LeafnodeService
-    from services.router.listeners.client_listeners import Handshakers
-    from services.router.mqtt.service import MqttService
-    from services.shared.config.jwt.account_changes import AccountChanges
-    from services.shared.engine.events import Delivery
-    from services.shared.wire.go_json.fields import JsonObject
+    from natsfleet.router.auth.issuers.service import PreparedIssuer
+    from natsfleet.router.cluster.shared_accounts import SharedAccounts
+    from natsfleet.router.edge.service import EdgeService
+    from natsfleet.router.edge.settings.hub_channel import HubChannel
+    from natsfleet.router.edge.settings.service import SettingsService
+    from natsfleet.router.edge.template_file import TemplateFile
+    from natsfleet.router.leafnodes.service import LeafnodeService
+    from natsfleet.router.listeners.client_listeners import Handshakers
+    from natsfleet.router.mqtt.service import MqttService
+    from natsfleet.shared.config.jwt.account_changes import AccountChanges
+    from natsfleet.shared.engine.events import Delivery
+    from natsfleet.shared.wire.go_json.fields import JsonObject
 
 
 LISTENERS = {
@@ -84,7 +84,7 @@ async def serve(plan: RolePlan, channel: ControlChannel | None, core: RouterCore
 def _prepare_issuers(options: Options) -> list[PreparedIssuer]:
     if not options.fleet.issuers:
         return []
-    from services.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
+    from natsfleet.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
 
     return prepare_issuers(options)
 
@@ -213,8 +213,8 @@ class Router:
             nursery.cancel_scope.cancel()
 
     def _start_jwt_expiry(self) -> None:
-        from services.router.auth.expiry_queue import ExpiryQueue
-        from services.router.auth.expiry_timer import close_expired_connections, follow_activation_periods
+        from natsfleet.router.auth.expiry_queue import ExpiryQueue
+        from natsfleet.router.auth.expiry_timer import close_expired_connections, follow_activation_periods
 
         core = self._core
         if core.logins.expiries is not None:
@@ -226,9 +226,9 @@ class Router:
     def _apply_issuers(self, prepared: list[PreparedIssuer]) -> None:
         logins = self._core.logins
         if logins.issuers is None and prepared:
-            from services.router.auth.issuers.key_sources import KeyCache
-            from services.router.auth.issuers.service import IssuerService
-            from services.router.withdrawn_keys import close_with_withdrawn_keys
+            from natsfleet.router.auth.issuers.key_sources import KeyCache
+            from natsfleet.router.auth.issuers.service import IssuerService
+            from natsfleet.router.withdrawn_keys import close_with_withdrawn_keys
 
             cache = KeyCache(self._config.options, router_number=self._plan.router_number)
             on_withdrawn = partial(close_with_withdrawn_keys, self._core)
@@ -238,7 +238,7 @@ class Router:
             logins.issuers.apply(prepared)
 
     def _share_accounts(self) -> None:
-        from services.router.cluster.shared_accounts import SharedAccounts
+        from natsfleet.router.cluster.shared_accounts import SharedAccounts
 
         self._shared_accounts = shared = SharedAccounts(
             self._cluster,
@@ -252,7 +252,7 @@ class Router:
         self._core.logins.is_unconfirmed = shared.is_unconfirmed
 
     def _start_mqtt(self) -> None:
-        from services.router.mqtt.service import MqttService
+        from natsfleet.router.mqtt.service import MqttService
 
         self._mqtt = MqttService(
             self._core, self._config.options, self._nursery, list_hub_accounts=self._list_hub_accounts
@@ -280,7 +280,7 @@ class Router:
         roles.links.start(self._nursery, fail=self._fail)
 
     def _accept_console_login(self, fd: int) -> None:
-        from services.router.listeners.console_logins import serve_console_login
+        from natsfleet.router.listeners.console_logins import serve_console_login
 
         self._nursery.start_soon(serve_console_login, fd, self._listeners, self._config.options, self._core.log)
 
@@ -292,7 +292,7 @@ class Router:
         service.on_template = self._on_template
         service.on_hub_time = self._roles.report_hub_time
         if self._plan.options.fleet.template_file and not self._plan.is_separate:
-            from services.router.edge.settings.hub_channel import HubChannel
+            from natsfleet.router.edge.settings.hub_channel import HubChannel
 
             self._hub_channel = HubChannel(self._core.engine, self._send, self._core.log)
             service.takes_settings = lambda: bool(self._config.options.fleet.template_file)
@@ -302,8 +302,8 @@ class Router:
     def _start_edge(self) -> None:
         service, port = self._dispatcher.leafnodes, self._plan.ports.get(LEAF_LISTENER)
         if self._edge is None and self._config.options.fleet.edge is not None and service is not None and port:
-            from services.router.edge.service import EdgeService
-            from services.router.edge.settings.service import SettingsService
+            from natsfleet.router.edge.service import EdgeService
+            from natsfleet.router.edge.settings.service import SettingsService
 
             handler, peers = service.connect_handler, self._system.peers
             self._edge = EdgeService(
@@ -333,7 +333,7 @@ class Router:
 
     def _on_template(self, template: JsonObject) -> None:
         if path := self._config.options.fleet.template_file:
-            from services.router.edge.template_file import TemplateFile
+            from natsfleet.router.edge.template_file import TemplateFile
 
             self._template_file = self._template_file or TemplateFile(self._request_reload, self._core.log)
             self._nursery.start_soon(self._template_file.update, path, template, name="template")

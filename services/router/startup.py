@@ -11,12 +11,12 @@ import os
 import time
 from typing import Final
 
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.accounts.permissions import PermissionCache
-from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
-from services.router.auth.logins import Logins
-from services.router.auth.user_counts import UserCounts
-from services.router.config.compiler import (
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.accounts.permissions import PermissionCache
+from natsfleet.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
+from natsfleet.router.auth.logins import Logins
+from natsfleet.router.auth.user_counts import UserCounts
+from natsfleet.router.config.compiler import (
     accepts_during_startup,
     compile_router_config_in_steps,
     enabled_cluster,
@@ -24,22 +24,22 @@ from services.router.config.compiler import (
     initial_advertised_cluster,
     may_have_peers,
 )
-from services.router.config.tracing import install_tracing
-from services.router.connections.connect_handler import ConnectHandler, RouterConfig
-from services.router.connections.counts import ConnectionCounts
-from services.router.connections.info import InfoTemplate
-from services.router.lifecycle.core import RouterCore
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.config.options.node import Options
-from services.shared.config.units import SECOND
-from services.shared.engine.limits import engine_limits, io_pool_size
-from services.shared.engine.native import ForwardingEngine
-from services.shared.linux.process import memory_bytes, schedule_batch, schedule_low_latency, usable_cores
-from services.shared.process.role_plan import NATS_LISTENER, RolePlan
-from services.shared.process.steps import Steps, run_at_once
-from services.shared.process.wall_clock import STEP_MEMORY_NS, WALL_CLOCK
-from services.shared.telemetry.log import Logger
+from natsfleet.router.config.tracing import install_tracing
+from natsfleet.router.connections.connect_handler import ConnectHandler, RouterConfig
+from natsfleet.router.connections.counts import ConnectionCounts
+from natsfleet.router.connections.info import InfoTemplate
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.engine.limits import engine_limits, io_pool_size
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.linux.process import memory_bytes, schedule_batch, schedule_low_latency, usable_cores
+from natsfleet.shared.process.role_plan import NATS_LISTENER, RolePlan
+from natsfleet.shared.process.steps import Steps, run_at_once
+from natsfleet.shared.process.wall_clock import STEP_MEMORY_NS, WALL_CLOCK
+from natsfleet.shared.telemetry.log import Logger
 
 _ROUTER_ID_BYTES: Final = 6
 ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8 + _ROUTER_ID_BYTES
@@ -83,7 +83,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         engine.install_account(numbers.number(name), config.mappings.get(name))
     if may_have_peers(plan.options):
         # Lazy import: not needed on a standalone server.
-        from services.shared.cluster.routes.account_slots import build_pool_config, register_accounts
+        from natsfleet.shared.cluster.routes.account_slots import build_pool_config, register_accounts
 
         accounts, system = config.directory.accounts, config.directory.system_account
         register_accounts(

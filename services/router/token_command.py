@@ -13,25 +13,25 @@ from typing import Final
 import trio
 from msgspec import Struct, field, to_builtins
 
-from services.router.auth.connect_options import looks_like_jwt
-from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, ConnectionType, compile_directory
-from services.router.auth.issuers import tokens
-from services.router.auth.issuers.key_sources import KeyCache, fetch_keys
-from services.router.auth.issuers.keys import KeySet, KeySetError
-from services.router.auth.issuers.rules import explain_mismatch, fill_permissions, matches
-from services.router.auth.issuers.tokens import TokenError
-from services.shared.config.drop_ins import DIRECTORY_VARIABLE, list_drop_ins
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.config.options.issuers import IssuerOptions
-from services.shared.config.options.node import Options, find_connect_limit
-from services.shared.config.validation import validate_options
-from services.shared.identity.permissions import Permissions
-from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
-from services.shared.wire.quote import quote
-from services.shared.wire.text_files import decode_text
-from services.shared.wire.times import rfc3339
+from natsfleet.router.auth.connect_options import looks_like_jwt
+from natsfleet.router.auth.directory import SYNTHETIC_SECRET_CHARS, ConnectionType, compile_directory
+from natsfleet.router.auth.issuers import tokens
+from natsfleet.router.auth.issuers.key_sources import KeyCache, fetch_keys
+from natsfleet.router.auth.issuers.keys import KeySet, KeySetError
+from natsfleet.router.auth.issuers.rules import explain_mismatch, fill_permissions, matches
+from natsfleet.router.auth.issuers.tokens import TokenError
+from natsfleet.shared.config.drop_ins import DIRECTORY_VARIABLE, list_drop_ins
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.config.options.issuers import IssuerOptions
+from natsfleet.shared.config.options.node import Options, find_connect_limit
+from natsfleet.shared.config.validation import validate_options
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.process.command_line import add_json_option, command_parser, print_json, print_line
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.text_files import decode_text
+from natsfleet.shared.wire.times import rfc3339
 
 _INPUT_BYTES_MAX: Final = 1 << 20
 _CONNECTION_TYPES: Final = ("STANDARD", "WEBSOCKET", "MQTT", "MQTT_WS")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from services.router.connections.metadata import decode_metadata
-from services.router.lifecycle.core import RouterCore
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.plurals import counted
+from natsfleet.router.connections.metadata import decode_metadata
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.plurals import counted
 
 
 def close_with_withdrawn_keys(core: RouterCore, issuer: str, fingerprints: Set[str]) -> None:

@@ -17,26 +17,26 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.shared.config.load import ConfigFiles
-from services.shared.config.options.node import Options
-from services.shared.files.git_commit import read_git_commit
-from services.shared.linux.process import read_uptime_ns, set_process_name
-from services.shared.process import garbage
-from services.shared.process.role_plan import Identity
-from services.shared.process.signal_pipe import SignalPipe
-from services.shared.process.spawn import ForkedRole, fill_standard_descriptors
-from services.shared.telemetry.log_stream import LogTargetError
-from services.shared.telemetry.release import SERVER_PROGRAM
-from services.supervisor.lifecycle.role_process import RoleProcess, fork
-from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
-from services.supervisor.log.writer import LogWriter
-from services.supervisor.node.roles import ROLES, RoleSpec
-from services.supervisor.node.startup import StartError, open_node
-from services.supervisor.reload.result import ReloadFunction
+from natsfleet.shared.config.load import ConfigFiles
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.files.git_commit import read_git_commit
+from natsfleet.shared.linux.process import read_uptime_ns, set_process_name
+from natsfleet.shared.process import garbage
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.process.signal_pipe import SignalPipe
+from natsfleet.shared.process.spawn import ForkedRole, fill_standard_descriptors
+from natsfleet.shared.telemetry.log_stream import LogTargetError
+from natsfleet.shared.telemetry.release import SERVER_PROGRAM
+from natsfleet.supervisor.lifecycle.role_process import RoleProcess, fork
+from natsfleet.supervisor.lifecycle.signals import HANDLED_SIGNALS
+from natsfleet.supervisor.log.writer import LogWriter
+from natsfleet.supervisor.node.roles import ROLES, RoleSpec
+from natsfleet.supervisor.node.startup import StartError, open_node
+from natsfleet.supervisor.reload.result import ReloadFunction
 
 if TYPE_CHECKING:
-    from services.shared.process.readiness import RunDir
-    from services.supervisor.site.recent_log import RecentLog
+    from natsfleet.shared.process.readiness import RunDir
+    from natsfleet.supervisor.site.recent_log import RecentLog
 
 EXIT_FAILED: Final = 1
 EXIT_INTERNAL_ERROR: Final = 70
@@ -86,7 +86,7 @@ def run_node(launch: LaunchConfig) -> int:
         log = LogWriter(options.log, pid=os.getpid(), ident=launch.program, as_json=options.fleet.log_format == "json")
     except LogTargetError as error:
         print(f"{time.strftime('%Y/%m/%d %H:%M:%S')} {error}", file=sys.stderr)
-        from services.supervisor.site.restart import revert_failed_trial
+        from natsfleet.supervisor.site.restart import revert_failed_trial
 
         revert_failed_trial(str(error))
         return EXIT_FAILED
@@ -115,10 +115,10 @@ def run_node(launch: LaunchConfig) -> int:
     for role, process in forked.items():
         plan = node.build_role_plan(role, options=options, identity=identity, incarnation=0)
         running[role.name] = RoleProcess(role, process, plan)
-    from services.supervisor.event_loop import SupervisorLoop
-    from services.supervisor.log.banner import monitor_lines
-    from services.supervisor.reload.reloader import Reloader
-    from services.supervisor.status_files import StatusFiles
+    from natsfleet.supervisor.event_loop import SupervisorLoop
+    from natsfleet.supervisor.log.banner import monitor_lines
+    from natsfleet.supervisor.reload.reloader import Reloader
+    from natsfleet.supervisor.status_files import StatusFiles
 
     status_files = StatusFiles(node, log, _open_run_dir(options, log))
     loop = SupervisorLoop(
@@ -152,8 +152,8 @@ def run_node(launch: LaunchConfig) -> int:
 
 
 def _keep_recent_log(options: Options, log: LogWriter) -> RecentLog:
-    from services.shared.config.site_settings import find_site_directory
-    from services.supervisor.site.recent_log import RecentLog
+    from natsfleet.shared.config.site_settings import find_site_directory
+    from natsfleet.supervisor.site.recent_log import RecentLog
 
     recent_log = RecentLog(find_site_directory(options))
     log.on_line = recent_log.add
@@ -164,7 +164,7 @@ def _end_site(recent_log: RecentLog | None, *, code: int, wants_restart: bool) -
     """An enrolled site starts again instead of returning, if its hub's settings need that or have made it fail."""
     if recent_log is None:
         return
-    from services.supervisor.site.restart import restart_node, revert_failed_trial
+    from natsfleet.supervisor.site.restart import restart_node, revert_failed_trial
 
     recent_log.save()
     if code == EXIT_INTERNAL_ERROR:
@@ -195,13 +195,13 @@ def _release_unused_roles(preforked: Mapping[str, ForkedRole], *, used: Collecti
 
 
 def _make_identity(options: Options) -> Identity:
-    from services.shared.process.node_identity import make_identity  # lazy: the crypto library takes 4 ms
+    from natsfleet.shared.process.node_identity import make_identity  # lazy: the crypto library takes 4 ms
 
     return make_identity(server_name=options.server_name)
 
 
 def _log_start(log: LogWriter, options: Options, *, identity: Identity) -> None:
-    from services.supervisor.log.banner import startup_lines
+    from natsfleet.supervisor.log.banner import startup_lines
 
     for level, text in startup_lines(options, identity=identity, commit=read_git_commit()):
         log.write(level, text)
@@ -215,7 +215,7 @@ def _log_traceback(log: LogWriter) -> None:
 
 
 def _open_run_dir(options: Options, log: LogWriter) -> RunDir | None:
-    from services.shared.process import readiness
+    from natsfleet.shared.process import readiness
 
     temp_dir = os.environ.get("TMPDIR", DEFAULT_TEMP_DIR)
     if os.path.isdir(temp_dir) and not os.access(temp_dir, os.W_OK):

@@ -14,7 +14,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, assert_never
 
-from services.shared.process.control import (
+from natsfleet.shared.process.control import (
     AccountLookupDone,
     ApplyJwts,
     Failed,
@@ -33,7 +33,7 @@ from services.shared.process.control import (
     StreamsReady,
     ToSupervisor,
 )
-from services.shared.process.role_plan import (
+from natsfleet.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,
@@ -42,25 +42,31 @@ from services.shared.process.role_plan import (
     WEBSOCKET_LISTENER,
     Identity,
 )
-from services.shared.process.signal_pipe import SignalPipe
-from services.shared.telemetry.log import Origin
-from services.supervisor.lifecycle.network_watch import NetworkWatch
-from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX, RestartSchedule
-from services.supervisor.lifecycle.role_process import RoleProcess, describe_exit, fork
-from services.supervisor.lifecycle.shutdown import CLOSE_TIMEOUT_NS, RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
-from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line, order_signals
-from services.supervisor.log.banner import ready_lines
-from services.supervisor.log.writer import LogWriter
-from services.supervisor.maintenance_socket import MaintenanceSocket
-from services.supervisor.node.roles import JETSTREAM, RESOLVER
-from services.supervisor.node.state import Node
-from services.supervisor.reload.coordinator import ReloadCoordinator
-from services.supervisor.reload.reloader import Reloader
-from services.supervisor.status_files import StatusFiles
+from natsfleet.shared.process.signal_pipe import SignalPipe
+from natsfleet.shared.telemetry.log import Origin
+from natsfleet.supervisor.lifecycle.network_watch import NetworkWatch
+from natsfleet.supervisor.lifecycle.restarts import FAILED_STARTS_MAX, RestartSchedule
+from natsfleet.supervisor.lifecycle.role_process import RoleProcess, describe_exit, fork
+from natsfleet.supervisor.lifecycle.shutdown import CLOSE_TIMEOUT_NS, RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
+from natsfleet.supervisor.lifecycle.signals import (
+    Phase,
+    SignalAction,
+    decide_action,
+    format_trapped_line,
+    order_signals,
+)
+from natsfleet.supervisor.log.banner import ready_lines
+from natsfleet.supervisor.log.writer import LogWriter
+from natsfleet.supervisor.maintenance_socket import MaintenanceSocket
+from natsfleet.supervisor.node.roles import JETSTREAM, RESOLVER
+from natsfleet.supervisor.node.state import Node
+from natsfleet.supervisor.reload.coordinator import ReloadCoordinator
+from natsfleet.supervisor.reload.reloader import Reloader
+from natsfleet.supervisor.status_files import StatusFiles
 
 if TYPE_CHECKING:
-    from services.supervisor.site.recent_log import RecentLog
-    from services.supervisor.site.service import SiteService
+    from natsfleet.supervisor.site.recent_log import RecentLog
+    from natsfleet.supervisor.site.service import SiteService
 
 CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
 """How long a role may keep running after its control channel closes, before it is killed."""
@@ -114,7 +120,7 @@ class SupervisorLoop:
 
     def serve_hub(self, recent_log: RecentLog) -> None:
         """Take settings from the hub of this enrolled site, and give it the log."""
-        from services.supervisor.site.service import SiteService
+        from natsfleet.supervisor.site.service import SiteService
 
         self._site = SiteService(
             self._reloads, recent_log, running=self._running, log=self._log, restart_node=self._begin_restart
@@ -211,7 +217,7 @@ class SupervisorLoop:
             self._restart(name, incarnation)
 
     def _check_network(self, network: NetworkWatch, now_ns: int) -> None:
-        from services.shared.linux.interfaces import hosts_by_interface  # lazy: only needed for a separate role
+        from natsfleet.shared.linux.interfaces import hosts_by_interface  # lazy: only needed for a separate role
 
         try:
             is_lost = network.is_lost(hosts_by_interface(), now_ns=now_ns)

@@ -13,16 +13,16 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.shared.config.options.node import Options
-from services.shared.linux.sockets import bind_datagram_socket, receive_datagram
-from services.shared.process.maintenance import LINK_ROLE, MaintenanceKey, ReloadResponse
-from services.shared.process.role_plan import NATS_LISTENER, Identity
-from services.shared.role_link.fd_passing import pass_link
-from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
-from services.supervisor.log.writer import LogWriter
-from services.supervisor.node.state import Node
-from services.supervisor.reload.coordinator import ReloadCoordinator
-from services.supervisor.status_files import format_monitor_url
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.linux.sockets import bind_datagram_socket, receive_datagram
+from natsfleet.shared.process.maintenance import LINK_ROLE, MaintenanceKey, ReloadResponse
+from natsfleet.shared.process.role_plan import NATS_LISTENER, Identity
+from natsfleet.shared.role_link.fd_passing import pass_link
+from natsfleet.supervisor.lifecycle.signals import HANDLED_SIGNALS
+from natsfleet.supervisor.log.writer import LogWriter
+from natsfleet.supervisor.node.state import Node
+from natsfleet.supervisor.reload.coordinator import ReloadCoordinator
+from natsfleet.supervisor.status_files import format_monitor_url
 
 COMPARISON_TIMEOUT_S: Final = 60
 _REQUEST_BYTES_MAX: Final = 128

@@ -12,14 +12,14 @@ from urllib.parse import quote
 
 import msgspec
 
-from services.shared.config.options.node import Options
-from services.shared.config.urls import join_host_port
-from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey
-from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, RunDir
-from services.shared.process.role_plan import MONITORING_LISTENER
-from services.supervisor.log.writer import LogWriter, format_errno
-from services.supervisor.node.startup import write_pid_file
-from services.supervisor.node.state import Node
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.urls import join_host_port
+from natsfleet.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey
+from natsfleet.shared.process.readiness import SUPERVISOR, ReadinessRecord, RunDir
+from natsfleet.shared.process.role_plan import MONITORING_LISTENER
+from natsfleet.supervisor.log.writer import LogWriter, format_errno
+from natsfleet.supervisor.node.startup import write_pid_file
+from natsfleet.supervisor.node.state import Node
 
 WILDCARD_HOSTS = frozenset({"", "0.0.0.0", "::"})
 
@@ -139,7 +139,7 @@ class StatusFiles:
         self._ports_path = ""
 
     def _ports_entries(self) -> dict[str, list[str]]:
-        from services.shared.linux.interfaces import local_hosts  # lazy: only needed for a ports file
+        from natsfleet.shared.linux.interfaces import local_hosts  # lazy: only needed for a ports file
 
         local = local_hosts()
         entries = {}

@@ -12,26 +12,26 @@ from typing import Final, TypedDict, get_args
 import msgspec
 from msgspec.structs import replace
 
-from services.shared.client.client import Client, RequestError, connect
-from services.shared.client.errors import CommandError
-from services.shared.client.local import ask_supervisor, select_local_node
-from services.shared.client.settings import (
+from natsfleet.shared.client.client import Client, RequestError, connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.local import ask_supervisor, select_local_node
+from natsfleet.shared.client.settings import (
     DEFAULT_PORT,
     ConnectionSettings,
     add_connection_options,
     read_flags,
     resolve_settings,
 )
-from services.shared.config.summary import Action, ConfigChanges
-from services.shared.process.command_line import add_json_option, command_parser
-from services.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
-from services.shared.process.maintenance import ReloadResponse
-from services.shared.system.removal import Removal
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import progress, run_command
-from services.tools.removal import remove_nodes
-from services.tools.spread import SystemResponse, spread_clients
-from services.tools.tasks import run_async
+from natsfleet.shared.config.summary import Action, ConfigChanges
+from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
+from natsfleet.shared.process.maintenance import ReloadResponse
+from natsfleet.shared.system.removal import Removal
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.command import progress, run_command
+from natsfleet.tools.removal import remove_nodes
+from natsfleet.tools.spread import SystemResponse, spread_clients
+from natsfleet.tools.tasks import run_async
 
 ACTION_TIMEOUT_S: Final = 120.0
 _ACTIONS: Final = {

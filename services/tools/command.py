@@ -11,8 +11,8 @@ from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.shared.process.command_line import print_json, print_line
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.process.command_line import print_json, print_line
 
 INTERRUPTED: Final = 130
 TERMINATED: Final = 143

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
-from services.shared.process.command_line import add_json_option, command_parser, print_json, print_line
-from services.shared.wire.text_files import decode_trimmed_lines
+from natsfleet.shared.process.command_line import add_json_option, command_parser, print_json, print_line
+from natsfleet.shared.wire.text_files import decode_trimmed_lines
 
 TIMEOUT_S: Final = 12.0
 DEFAULT_URL: Final = "http://127.0.0.1:8222"
@@ -75,8 +75,8 @@ def _health_url(text: str) -> str:
 def _find_container_url() -> str:
     """Return the monitoring URL of the node in this container, if this is a container and it has one."""
     # `rolling-upgrade` imports this module where msgspec is not installed.
-    from services.shared.process.local_nodes import DATA_DIR_VARIABLE, list_run_dirs
-    from services.shared.process.readiness import read_records
+    from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE, list_run_dirs
+    from natsfleet.shared.process.readiness import read_records
 
     run_dirs = list_run_dirs(os.environ) if DATA_DIR_VARIABLE in os.environ else []
     return next((each.monitor_url for path in run_dirs for each in read_records(path).values() if each.monitor_url), "")
@@ -84,9 +84,9 @@ def _find_container_url() -> str:
 
 def _read_own_page(path: str) -> Response:
     """Request a page from the monitoring port of the local node, with that node's token."""
-    from services.shared.client.errors import CommandError
-    from services.shared.client.local import select_local_node
-    from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
+    from natsfleet.shared.client.errors import CommandError
+    from natsfleet.shared.client.local import select_local_node
+    from natsfleet.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
 
     try:
         node = select_local_node(os.environ.get(NODE_VARIABLE) or ONLY_NODE)
@@ -105,7 +105,7 @@ def _read_url(given: str | None, *, ca: str | None) -> Response:
     url = url if "://" in url else f"http://{url}"
     response = probe(url, ca=ca, is_own_port=bool(own_url) and not ca)
     if response.status == 401:
-        from services.shared.process.local_nodes import find_local_nodes, find_monitor_token
+        from natsfleet.shared.process.local_nodes import find_local_nodes, find_monitor_token
 
         keys = (key for node in find_local_nodes(os.environ) for key in node.supervisors)
         if token := find_monitor_token(keys, url):

@@ -6,19 +6,19 @@ import argparse
 import os
 from typing import TypedDict
 
-from services.shared.client.client import connect
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.client.redrive.letters import Selection
-from services.shared.client.redrive.run import Redrive
-from services.shared.client.redrive.sender import Sender
-from services.shared.client.settings import add_connection_options, resolve_settings
-from services.shared.process.command_line import add_json_option, command_parser
-from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
-from services.shared.wire.jetstream_values import CAUSES, is_valid_name
-from services.shared.wire.plurals import counted
-from services.tools.command import progress, run_command
-from services.tools.tasks import run_async
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.redrive.letters import Selection
+from natsfleet.shared.client.redrive.run import Redrive
+from natsfleet.shared.client.redrive.sender import Sender
+from natsfleet.shared.client.settings import add_connection_options, resolve_settings
+from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
+from natsfleet.shared.wire.jetstream_values import CAUSES, is_valid_name
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress, run_command
+from natsfleet.tools.tasks import run_async
 
 
 class Outcome(TypedDict):

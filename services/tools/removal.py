@@ -8,13 +8,13 @@ from typing import Final, TypedDict
 import msgspec
 import trio
 
-from services.shared.client.client import Client, RequestError, connect
-from services.shared.client.errors import CommandError
-from services.shared.client.settings import ConnectionSettings
-from services.shared.system.removal import Removal, RemovalStatus
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import progress
-from services.tools.spread import SystemResponse
+from natsfleet.shared.client.client import Client, RequestError, connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.shared.system.removal import Removal, RemovalStatus
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.command import progress
+from natsfleet.tools.spread import SystemResponse
 
 STEP_INTERVAL_S: Final = 0.25
 STEP_TIMEOUT_S: Final = 20.0

@@ -13,11 +13,11 @@ from typing import Final, Generic, TypeVar
 import msgspec
 import trio
 
-from services.shared.client.client import Client, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.wire.plurals import counted
-from services.shared.wire.untrusted_json import decode_json
-from services.tools.command import progress
+from natsfleet.shared.client.client import Client, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.untrusted_json import decode_json
+from natsfleet.tools.command import progress
 
 TOLERANCE: Final = 0.1
 """A node may have this much more than the average."""

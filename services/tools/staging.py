@@ -12,22 +12,22 @@ from typing import Final
 
 import msgspec
 
-from services.shared.backup.consumers import (
+from natsfleet.shared.backup.consumers import (
     ConsumerState,
     SavedConsumer,
     SplitConsumer,
     decode_saved_consumer,
     iter_parts,
 )
-from services.shared.backup.plans import STAGING_HEADER, Plan, PlannedConsumer, PlanRequest, Staging
-from services.shared.backup.reader import Batch
-from services.shared.backup.requests import Fragment, ImportBatch
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, retry
-from services.shared.net.jetstream import StreamInfo, StreamState
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.tools.tasks import Job, open_tasks
+from natsfleet.shared.backup.plans import STAGING_HEADER, Plan, PlannedConsumer, PlanRequest, Staging
+from natsfleet.shared.backup.reader import Batch
+from natsfleet.shared.backup.requests import Fragment, ImportBatch
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream, retry
+from natsfleet.shared.net.jetstream import StreamInfo, StreamState
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.tools.tasks import Job, open_tasks
 
 FRAGMENT_OVERHEAD_BYTES: Final = 512
 CONSUMERS_PER_BATCH: Final = 16

@@ -9,14 +9,14 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from services.shared.backup.consumers import SavedConsumer
-from services.shared.backup.requests import ExportRequest, Piece, View
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, retry
-from services.shared.engine.native import SequenceSet
-from services.shared.engine.queries import LetterBackup, StreamState
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.backup.consumers import SavedConsumer
+from natsfleet.shared.backup.requests import ExportRequest, Piece, View
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
+from natsfleet.shared.engine.native import SequenceSet
+from natsfleet.shared.engine.queries import LetterBackup, StreamState
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 CHUNK_BYTES: Final = 8 << 20
 _OLD_LEADER: Final = (

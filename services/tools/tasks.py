@@ -10,8 +10,8 @@ from typing import Generic, TypeVar, TypeVarTuple
 
 import trio
 
-from services.shared.client.errors import raise_first_error
-from services.tools.command import STOPPING
+from natsfleet.shared.client.errors import raise_first_error
+from natsfleet.tools.command import STOPPING
 
 T = TypeVar("T")
 Item = TypeVar("Item")

@@ -14,13 +14,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import FleetOptions, LogOptions, Options
-from services.shared.linux.process import set_parent_death_signal
-from services.shared.process.spawn import exit_immediately
-from services.supervisor.app import LaunchConfig, run_node
-from services.supervisor.node.roles import RoleSpec
-from services.supervisor.reload.result import ReloadError, ReloadResult
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import FleetOptions, LogOptions, Options
+from natsfleet.shared.linux.process import set_parent_death_signal
+from natsfleet.shared.process.spawn import exit_immediately
+from natsfleet.supervisor.app import LaunchConfig, run_node
+from natsfleet.supervisor.node.roles import RoleSpec
+from natsfleet.supervisor.reload.result import ReloadError, ReloadResult
 
 _NESTED = {"log": LogOptions, "fleet": FleetOptions, "websocket": WebsocketOptions}
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from services.shared.process.readiness import ReadinessRecord, read_records
+from natsfleet.shared.process.readiness import ReadinessRecord, read_records
 from tests.kit.eventually import eventually_blocking
 
 ROOT = Path(__file__).resolve().parents[2]

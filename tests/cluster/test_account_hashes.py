@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.base62 import short_hash
 from tests.kit.jwts import Issuer
 from tests.kit.leafnode_peer import fake_hub, leaf_peer
 from tests.kit.servers import ServerKind, expect_start_failure, running_server

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from services.shared.process.maintenance import MaintenanceKey, open_request
+from natsfleet.shared.process.maintenance import MaintenanceKey, open_request
 from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import ServerKind, find_natsfleet, start_server
 

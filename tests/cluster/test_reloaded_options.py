@@ -2,8 +2,8 @@
 
 import msgspec
 
-from services.shared.backup.requests import HEADROOM_BYTES, Fragment
-from services.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.backup.requests import HEADROOM_BYTES, Fragment
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from tests.conformance.auth.test_full_resolver import (
     DELETE,
     OPERATOR,

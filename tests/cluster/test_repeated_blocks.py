@@ -2,7 +2,7 @@
 
 import signal
 
-from services.cli.server import Invocation, run_server
+from natsfleet.cli.server import Invocation, run_server
 from tests.kit.eventually import eventually
 from tests.kit.servers import ServerKind, running_server
 

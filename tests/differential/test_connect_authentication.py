@@ -20,17 +20,17 @@ from typing import IO, Any
 
 import pytest
 
-from services.router.auth.authenticate import authenticate, authenticate_without_connect
-from services.router.auth.connect_options import parse_connect_options
-from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
-from services.router.auth.errors import MalformedConnectError
-from services.router.auth.result import AuthContext, Authorized, CheckPassword, Rejected
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
-from services.shared.config.options.node import Options
-from services.shared.identity import nkeys
-from services.shared.identity.nkeys import KeyKind
-from services.shared.identity.passwords import matches_bcrypt
+from natsfleet.router.auth.authenticate import authenticate, authenticate_without_connect
+from natsfleet.router.auth.connect_options import parse_connect_options
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind, compile_directory
+from natsfleet.router.auth.errors import MalformedConnectError
+from natsfleet.router.auth.result import AuthContext, Authorized, CheckPassword, Rejected
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.nkeys import KeyKind
+from natsfleet.shared.identity.passwords import matches_bcrypt
 from tests.kit.eventually import eventually_blocking
 
 SEED = nkeys.generate(KeyKind.USER, entropy=bytes(range(32)))

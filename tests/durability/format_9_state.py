@@ -4,7 +4,7 @@ import json
 import tempfile
 from pathlib import Path
 
-from services.shared.backup.plans import name_replacement
+from natsfleet.shared.backup.plans import name_replacement
 from tests.kit.monitoring import get
 from tests.operations.backup.commands import Commands
 from tests.operations.samples import fetch, sequences

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from services.shared.files.atomic_write import read_checksummed
+from natsfleet.shared.files.atomic_write import read_checksummed
 from tests.durability.write_stores import archive_path
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
 from tests.durability.idle_streams import IDLE_STREAMS, list_checkpoint_formats, read_store_format
 from tests.durability.test_formats import check_contents, check_orders, unpack
 from tests.durability.write_stores import SAMPLES, stores

@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 import trio
 
-from services.jetstream_node.storage.encryption import open_keys
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.files.atomic_write import read_checksummed, write_checksummed
+from natsfleet.jetstream_node.storage.encryption import open_keys
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.files.atomic_write import read_checksummed, write_checksummed
 from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.test_content import CRC32C_POLYNOMIAL, files_with
 from tests.durability.test_formats import unpack

@@ -11,7 +11,7 @@ from tests.cluster.supervised import SupervisedNode, supervised
 
 ROUTER = {
     "name": "router",
-    "module": "services.router.app",
+    "module": "natsfleet.router.app",
     "comm": "nf-router",
     "listeners": ["nats"],
     "essential": True,

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from services.jetstream_node.storage.meta_store import CHECKPOINT_ENTRIES
-from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX
+from natsfleet.jetstream_node.storage.meta_store import CHECKPOINT_ENTRIES
+from natsfleet.supervisor.lifecycle.restarts import FAILED_STARTS_MAX
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, jetstream_client

@@ -6,18 +6,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.auth.result import ConnectionLimits, effective_limits
-from services.router.config.compiler import compile_router_config, initial_advertised_cluster
-from services.router.config.tracing import install_tracing
-from services.router.connections.connect_handler import UNAUTHENTICATED, RouterConfig
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.config.options.node import Options
-from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.rules import compile_permissions
-from services.shared.identity.permissions import Permissions
-from services.shared.process.role_plan import Identity
-from services.shared.telemetry.log import Logger
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.auth.result import ConnectionLimits, effective_limits
+from natsfleet.router.config.compiler import compile_router_config, initial_advertised_cluster
+from natsfleet.router.config.tracing import install_tracing
+from natsfleet.router.connections.connect_handler import UNAUTHENTICATED, RouterConfig
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.limits import payload_limit, subscription_limit
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.telemetry.log import Logger
 from tests.fuzz.keys import NOW_S
 from tests.kit.stepped_engine import SteppedEngine
 

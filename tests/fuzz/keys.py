@@ -12,8 +12,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from services.shared.identity import nkeys
-from services.shared.identity.nkeys import KeyKind
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.nkeys import KeyKind
 
 NOW_S: Final = 1_800_000_000
 NOW_NS: Final = NOW_S * 10**9

@@ -13,6 +13,7 @@ from itertools import pairwise
 from random import Random
 from typing import Final, Generic, NoReturn, TypeVar
 
+import natsfleet
 from tests.fuzz import mutations
 
 CASE_CPU_S_MAX: Final = 3.0
@@ -66,7 +67,9 @@ class FindingError(Exception):
         """Identifies repeated findings: the cause's type, where the server raised it, and its first words."""
         assert self.__cause__ is not None
         frames = traceback.extract_tb(self.__cause__.__traceback__)
-        frame = next((frame for frame in reversed(frames) if "/services/" in frame.filename), frames[-1])
+        frame = next(
+            (frame for frame in reversed(frames) if frame.filename.startswith(natsfleet.__path__[0])), frames[-1]
+        )
         words = re.match(r"[\w .]*", str(self.__cause__))
         return f"{type(self.__cause__).__name__} {frame.filename} {frame.name} {words and words[0][:60]}"
 

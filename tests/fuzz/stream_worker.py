@@ -9,16 +9,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.streams.staging import encode_engine_config
-from services.shared.config.options.node import Options
-from services.shared.engine import operations
-from services.shared.engine.commands import Command
-from services.shared.engine.limits import engine_limits
-from services.shared.engine.native import ForwardingEngine, StreamWorker
-from services.shared.engine.queries import Query
-from services.shared.engine.stream_events import RequestCompleted, RequestFailed
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
+from natsfleet.jetstream_node.streams.staging import encode_engine_config
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine import operations
+from natsfleet.shared.engine.commands import Command
+from natsfleet.shared.engine.limits import engine_limits
+from natsfleet.shared.engine.native import ForwardingEngine, StreamWorker
+from natsfleet.shared.engine.queries import Query
+from natsfleet.shared.engine.stream_events import RequestCompleted, RequestFailed
 
 TIMEOUT_S: Final = 60
 

@@ -5,21 +5,21 @@ from __future__ import annotations
 import json
 import socket
 
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.accounts.permissions import PermissionCache
-from services.router.auth.directory import ListenerKind
-from services.router.auth.logins import Logins
-from services.router.auth.user_counts import UserCounts
-from services.router.config.compiler import compile_router_config
-from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.counts import ConnectionCounts
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.engine.events import ClientInfoReceived, ConnectionClosed, ConnectReceived, Event
-from services.shared.process.role_plan import Identity
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.accounts.permissions import PermissionCache
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.auth.logins import Logins
+from natsfleet.router.auth.user_counts import UserCounts
+from natsfleet.router.config.compiler import compile_router_config
+from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.router.connections.counts import ConnectionCounts
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.engine.events import ClientInfoReceived, ConnectionClosed, ConnectReceived, Event
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.kit.protocol_splitter import ProtocolSplitter
 from tests.kit.stepped_engine import CHUNK_BYTES, SteppedEngine
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from services.cli.flags import (
+from natsfleet.cli.flags import (
     CheckConfig,
     PrintAndExit,
     Run,
@@ -23,9 +23,9 @@ from services.cli.flags import (
     build_error_exit,
     parse_command_line,
 )
-from services.cli.server import Invocation, check_config
-from services.shared.config.errors import ConfigError
-from services.shared.config.load import load_options
+from natsfleet.cli.server import Invocation, check_config
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.load import load_options
 from tests.kit.config_files import check_syntax
 from tests.kit.config_tables import FILE, TABLES, Row, rows, tls_files
 from tests.kit.servers import find_nats_server

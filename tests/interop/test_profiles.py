@@ -50,7 +50,7 @@ async def test_profile_includes_engine_and_python_frames(tmp_path: Path) -> None
                 response = await http.get(f"{url}/profile?seconds=1")
                 (tmp_path / "cpu").write_bytes(response.content)
                 report = await pprof(tmp_path / "cpu", "-top", "-nodecount=2000")
-                return "natsfleet_core::" in report and "services.router." in report
+                return "natsfleet_core::" in report and "natsfleet.router." in report
 
             await eventually(shows_both, within_s=TIMEOUT_S)
 
@@ -61,7 +61,7 @@ async def test_profile_includes_engine_and_python_frames(tmp_path: Path) -> None
 
             stacks = (await http.get(f"{url}/goroutine?debug=2")).text
             assert "native thread nf-forward" in stacks
-            assert "services/router/server.py" in stacks
+            assert "natsfleet/router/server.py" in stacks
 
             assert (await http.get(f"{url}/nope")).status_code == 404
             assert (await http.get(f"{url}/")).text.count("<li>") == 6

@@ -9,7 +9,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from services.shared.config.errors import ConfigError
+from natsfleet.shared.config.errors import ConfigError
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.config_files import FILE, load
 from tests.kit.eventually import eventually

@@ -24,8 +24,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from services.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, UpgradeRules, upgrade_rules
-from services.shared.config.options.listeners import WebsocketOptions
+from natsfleet.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, UpgradeRules, upgrade_rules
+from natsfleet.shared.config.options.listeners import WebsocketOptions
 from tests.kit.eventually import eventually_blocking
 
 DEADLINE_S = 10.0

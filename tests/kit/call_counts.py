@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-from services.shared.process.garbage import gc_paused
+from natsfleet.shared.process.garbage import gc_paused
 
 
 def count_calls(action: Callable[[], object]) -> int:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import LoadedConfig, load_options
-from services.shared.config.options.node import Options
-from services.shared.config.syntax.includes import ReadFile
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import LoadedConfig, load_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.syntax.includes import ReadFile
 
 FILE = "node.conf"
 

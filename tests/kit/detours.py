@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from typing import NamedTuple
 
-from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
+from natsfleet.jetstream_node.api.serving.endpoint_table import ENDPOINTS
 from tests.kit.jetstream import header_block
 from tests.kit.raw_mqtt import field
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import trio
 
-from services.shared.identity import nkeys
-from services.tools.edge.join_token import decode_token
+from natsfleet.shared.identity import nkeys
+from natsfleet.tools.edge.join_token import decode_token
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client

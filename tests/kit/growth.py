@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from services.shared.process.garbage import gc_paused
+from natsfleet.shared.process.garbage import gc_paused
 from tests.kit.call_counts import count_calls
 
 T = TypeVar("T")

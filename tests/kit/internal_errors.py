@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 
 _FILE = pytest.StashKey[Path]()
 _EXPECTED = pytest.StashKey[list[str]]()

@@ -2,7 +2,7 @@
 
 import json
 
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.json_text import encode_json
 
 
 def as_json(value):

@@ -10,7 +10,7 @@ from typing import Any
 
 import httpx
 
-from services.monitor.system.client import ServerRef, ServerReply
+from natsfleet.monitor.system.client import ServerRef, ServerReply
 from tests.kit.servers import Server, ServerKind
 
 REQUEST_TIMEOUT_S = 10.0

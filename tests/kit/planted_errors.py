@@ -49,7 +49,7 @@ class PlantedErrors:
 
 def _plant(trigger: Path) -> None:
     module, _, path = trigger.name.partition(":")
-    owner, (*classes, name) = import_module(f"services.{module}"), path.split(".")
+    owner, (*classes, name) = import_module(f"natsfleet.{module}"), path.split(".")
     for class_name in classes:
         owner = getattr(owner, class_name)
     original = getattr(owner, name)
@@ -70,7 +70,7 @@ def _plant(trigger: Path) -> None:
 
 
 if __name__ == "__main__":
-    from services.cli.main import main
+    from natsfleet.cli.main import main
 
     _, directory, targets, *sys.argv = sys.argv
     for target in targets.split(","):

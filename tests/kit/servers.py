@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.kit.eventually import eventually_blocking
 from tests.kit.warm_starts import REPOSITORY, warm_starts
 

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import product
 from typing import Any, NamedTuple
 
-from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
-from services.shared.wire import edge
-from services.shared.wire.base62 import short_hash
+from natsfleet.jetstream_node.api.serving.endpoint_table import ENDPOINTS
+from natsfleet.shared.wire import edge
+from natsfleet.shared.wire.base62 import short_hash
 from tests.kit.jetstream import header_block, rows
 
 SITE, NEIGHBOUR = "shop", "north"

@@ -2,8 +2,8 @@
 
 import socket
 
-from services.shared.engine.limits import engine_limits
-from services.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.limits import engine_limits
+from natsfleet.shared.engine.native import ForwardingEngine
 
 CHUNK_BYTES = 16 << 10
 """The engine takes this much with one read."""

@@ -31,7 +31,7 @@ from typing import IO, Any, NoReturn
 from tests.kit.eventually import eventually_blocking
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-PRELOADED_PACKAGES = ("services",)
+PRELOADED_PACKAGES = ("natsfleet",)
 # Dependencies that the roles import lazily.
 LAZY_IMPORTS = (
     "faulthandler",
@@ -184,8 +184,8 @@ def enter_network(name: str) -> None:
 
 def run(request: dict[str, Any]) -> NoReturn:
     """Run the requested command in the forked child and exit."""
-    from services.cli.main import main
-    from services.shared.process.spawn import exit_immediately
+    from natsfleet.cli.main import main
+    from natsfleet.shared.process.spawn import exit_immediately
 
     code = 70
     try:

@@ -7,7 +7,7 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY
 from tests.kit.tools import find_tool

@@ -10,7 +10,7 @@ import sys
 import threading
 from contextlib import contextmanager
 
-from services.tools.probe import probe
+from natsfleet.tools.probe import probe
 from tests.kit.eventually import eventually_blocking
 from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import REPOSITORY
@@ -39,21 +39,21 @@ def derived_build(folder, *, broken_on=None, unknown_option="", **release):
 
     Its JetStream role crashes on the nodes whose name matches `broken_on`, and it rejects a top-level `unknown_option`.
     """
-    [package] = installed_build().glob("lib/*/site-packages/services")
-    shutil.copytree(package, folder / "services")
-    constants = folder / "services/shared/telemetry/release.py"
+    [package] = installed_build().glob("lib/*/site-packages/natsfleet")
+    shutil.copytree(package, folder / "natsfleet")
+    constants = folder / "natsfleet/shared/telemetry/release.py"
     for name, value in release.items():
         constants.write_text(re.sub(rf"(?m)^{name}: Final = .*", f"{name} = {value!r}", constants.read_text()))
     if broken_on is not None:
-        with (folder / "services/jetstream_node/app.py").open("a") as app:
+        with (folder / "natsfleet/jetstream_node/app.py").open("a") as app:
             app.write(f"import re\nif re.match({broken_on!r}, os.environ['NODE_NAME']): import a_missing_dependency\n")
     if unknown_option:
-        declarations = folder / "services/shared/config/options/node.py"
+        declarations = folder / "natsfleet/shared/config/options/node.py"
         assert f'"{unknown_option}"' in declarations.read_text()
         declarations.write_text(declarations.read_text().replace(f'"{unknown_option}"', '"renamed"'))
     (folder / "bin").mkdir()
     (folder / "bin/python").symlink_to(sys.executable)
-    script = f"import sys\nsys.path.insert(0, {str(folder)!r})\nfrom services.cli.main import main\nsys.exit(main())\n"
+    script = f"import sys\nsys.path.insert(0, {str(folder)!r})\nfrom natsfleet.cli.main import main\nsys.exit(main())\n"
     write_program(folder / "bin/natsfleet", f"#!{INSTALLED}/bin/python\n{script}")
     return folder
 

@@ -10,9 +10,9 @@ from typing import NamedTuple
 import pytest
 import trio
 
-from services.shared.identity.nkeys import KeyKind, generate, public_key
-from services.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
-from services.shared.wire.stored_formats import UPGRADE_PATHS
+from natsfleet.shared.identity.nkeys import KeyKind, generate, public_key
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX, STORE_FORMAT_MIN
+from natsfleet.shared.wire.stored_formats import UPGRADE_PATHS
 from tests.cluster.jetstream.test_placement import TAGS, get_peer_names, wait_for_stream
 from tests.durability.idle_streams import IDLE_STREAMS, read_store_format
 from tests.durability.test_conversion import wait_converted

@@ -84,9 +84,9 @@ class RealCompose(ComposeProject):
 
     def add_image(self, tag, **changes):
         context = derived_build(self.folder / tag.replace(":", "-"), **changes)
-        script = "import services; print(services.__path__[0])"
+        script = "import natsfleet; print(natsfleet.__path__[0])"
         package = docker("run", "--rm", REPOSITORY_NAME, "python", "-c", script)
-        (context / "Dockerfile").write_text(f"FROM {REPOSITORY_NAME}\nCOPY services {package}\n")
+        (context / "Dockerfile").write_text(f"FROM {REPOSITORY_NAME}\nCOPY natsfleet {package}\n")
         (context / ".dockerignore").write_text("**/*.so\n**/__pycache__\n")
         docker("build", "--quiet", "--tag", self.own_tag(tag), context)
 

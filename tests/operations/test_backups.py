@@ -5,11 +5,11 @@ import io
 import msgspec
 import pytest
 
-from services.shared.backup.archive import END, MAGIC, encode_entry
-from services.shared.backup.reader import StreamBounds, open_backup, split_batches
-from services.shared.backup.requests import Fragment
-from services.shared.engine.native import S2Session
-from services.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.backup.archive import END, MAGIC, encode_entry
+from natsfleet.shared.backup.reader import StreamBounds, open_backup, split_batches
+from natsfleet.shared.backup.requests import Fragment
+from natsfleet.shared.engine.native import S2Session
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.tools import Tool

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import trio
 
-from services.shared.linux.process import raise_descriptor_limit
+from natsfleet.shared.linux.process import raise_descriptor_limit
 from tests.kit.browser import browser
 from tests.kit.console import Operator
 from tests.kit.eventually import consistently, eventually

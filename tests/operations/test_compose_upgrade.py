@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.telemetry.release import PRODUCT_VERSION as OLD
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION as OLD
 from tests.operations.compose_project import compose_config
 from tests.operations.host import message_count, nats, versions
 from tests.operations.workload import LIGHT_RATE, run_under_load

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 import trio
 
-from services.shared.backup.archive import encode_entry
-from services.shared.backup.requests import Fragment, ImportBatch
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
+from natsfleet.shared.backup.archive import encode_entry
+from natsfleet.shared.backup.requests import Fragment, ImportBatch
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
 from tests.faults.lengths import is_long_run
 from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from services.shared.config.schema import fleet, top_level
+from natsfleet.shared.config.schema import fleet, top_level
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.network_namespaces import run_ip
 from tests.kit.prometheus import SHIPPED

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.telemetry.release import PRODUCT_VERSION as OLD
-from services.shared.telemetry.release import STORE_FORMAT_MAX
-from services.shared.wire.stored_formats import UPGRADE_PATHS
-from services.tools.upgrade.deployment import Node
-from services.tools.upgrade.processes import Processes
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION as OLD
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX
+from natsfleet.shared.wire.stored_formats import UPGRADE_PATHS
+from natsfleet.tools.upgrade.deployment import Node
+from natsfleet.tools.upgrade.processes import Processes
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY

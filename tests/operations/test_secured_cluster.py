@@ -3,7 +3,7 @@
 import os
 from contextlib import ExitStack
 
-from services.tools.probe import probe
+from natsfleet.tools.probe import probe
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY

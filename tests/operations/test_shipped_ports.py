@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import pytest
 
-from services.shared.identity.nkeys import KeyKind, generate, public_key
-from services.shared.system.enrolment import HubDetails
-from services.tools.edge.join_token import JoinToken, encode_token
-from services.tools.probe import probe
+from natsfleet.shared.identity.nkeys import KeyKind, generate, public_key
+from natsfleet.shared.system.enrolment import HubDetails
+from natsfleet.tools.edge.join_token import JoinToken, encode_token
+from natsfleet.tools.probe import probe
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually_blocking
 from tests.kit.network_namespaces import network_namespaces

@@ -121,7 +121,7 @@ class Reader:
 @pytest.fixture
 def reader(host, tmp_path):
     """A reader in a checkout that is already built, and has no data and no settings in `local`."""
-    for name in ("Makefile", ".venv", ".tools", "engine", "services"):
+    for name in ("Makefile", ".venv", ".tools", "engine", "services", "natsfleet"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
     shutil.copytree(REPOSITORY / "deploy", tmp_path / "deploy")
     instance = Reader(tmp_path)

@@ -3,7 +3,7 @@
 import re
 import zipfile
 
-from services.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
 from tests.kit.servers import REPOSITORY
 
 

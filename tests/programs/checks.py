@@ -25,8 +25,8 @@ def test_lint(command):
 @pytest.mark.parametrize(
     "command",
     [
-        "mypy --strict services examples deploy/write_notices.py",
-        "python -m mypy.stubtest services.shared.engine.native --concise",
+        "mypy --strict natsfleet examples deploy/write_notices.py",
+        "python -m mypy.stubtest natsfleet.shared.engine.native --concise",
     ],
 )
 def test_types(command):

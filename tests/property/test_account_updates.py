@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from services.resolver.activation import AccountActivator
-from services.router.config.compiler import compile_router_config, with_account_changes
-from services.router.connections.connect_handler import RouterConfig
-from services.shared.config.jwt.account_changes import AccountTable
-from services.shared.config.jwt.active_accounts import parse_account_jwt, take_parsed
-from services.shared.config.jwt.loaded_accounts import LoadedAccounts
-from services.shared.config.jwt.pushed_accounts import with_changed_accounts
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
+from natsfleet.resolver.activation import AccountActivator
+from natsfleet.router.config.compiler import compile_router_config, with_account_changes
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.shared.config.jwt.account_changes import AccountTable
+from natsfleet.shared.config.jwt.active_accounts import parse_account_jwt, take_parsed
+from natsfleet.shared.config.jwt.loaded_accounts import LoadedAccounts
+from natsfleet.shared.config.jwt.pushed_accounts import with_changed_accounts
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.node import Options
 from tests.golden.stepped_router import IDENTITY
 from tests.kit.call_counts import count_calls
 from tests.kit.config_files import load

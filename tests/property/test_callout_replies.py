@@ -6,13 +6,13 @@ import time
 
 import pytest
 
-from services.router.auth.authenticate import authenticate
-from services.router.auth.callout.response import SentRequest, decide_login
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
-from services.router.auth.result import AuthContext, Authorized, Delegate
-from services.shared.engine.rules import compile_permissions
-from services.shared.identity.sealing import Sealer
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.callout.response import SentRequest, decide_login
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind, compile_directory
+from natsfleet.router.auth.result import AuthContext, Authorized, Delegate
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.identity.sealing import Sealer
 from tests.conftest import Dial, StartServer
 from tests.kit.auth_callout import (
     SERVICE_LOGIN,

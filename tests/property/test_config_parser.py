@@ -8,11 +8,11 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.syntax.digest import config_digest
-from services.shared.config.syntax.json_lexer import is_json_object
-from services.shared.config.syntax.parser import parse
-from services.shared.config.syntax.values import ConfigMap, Value
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.syntax.digest import config_digest
+from natsfleet.shared.config.syntax.json_lexer import is_json_object
+from natsfleet.shared.config.syntax.parser import parse
+from natsfleet.shared.config.syntax.values import ConfigMap, Value
 
 TOKENS = [
     "a",

@@ -15,17 +15,17 @@ from pkgutil import iter_modules
 
 import pytest
 
-from services.cli.flags import FLAGS, Run, parse_command_line
-from services.shared.config import options
-from services.shared.config.errors import ValidationError
-from services.shared.config.flags.apply import apply_flags
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.options import fields
-from services.shared.config.options.node import Options
+from natsfleet.cli.flags import FLAGS, Run, parse_command_line
+from natsfleet.shared.config import options
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.flags.apply import apply_flags
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.options import fields
+from natsfleet.shared.config.options.node import Options
 from tests.kit.attribute_reads import find_attribute_reads
 
 SERVICES = Path(__file__).resolve().parents[2] / "services"
-PASSIVE_MODULES = ("services.shared.config", "services.router.monitoring", "services.supervisor.log.banner")
+PASSIVE_MODULES = ("natsfleet.shared.config", "natsfleet.router.monitoring", "natsfleet.supervisor.log.banner")
 """Modules that only validate or display options."""
 
 USED_DURING_LOAD = {

@@ -8,17 +8,17 @@ from typing import Final
 
 import pytest
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.fallbacks import ParsedFile
-from services.shared.config.load import no_drop_ins
-from services.shared.config.schema.permissions import SIMPLE_SUBJECT
-from services.shared.config.syntax import parser, values
-from services.shared.config.syntax.digest import encode_any, encode_unicode
-from services.shared.config.syntax.json_lexer import is_json_object
-from services.shared.config.syntax.lexer import Lexer
-from services.shared.config.syntax.parser import ParseNotes, is_same_data, parse
-from services.shared.config.syntax.values import NESTING_MAX, ConfigMap, Data, Date, Value
-from services.shared.subjects.permission_entries import find_entry_error
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.fallbacks import ParsedFile
+from natsfleet.shared.config.load import no_drop_ins
+from natsfleet.shared.config.schema.permissions import SIMPLE_SUBJECT
+from natsfleet.shared.config.syntax import parser, values
+from natsfleet.shared.config.syntax.digest import encode_any, encode_unicode
+from natsfleet.shared.config.syntax.json_lexer import is_json_object
+from natsfleet.shared.config.syntax.lexer import Lexer
+from natsfleet.shared.config.syntax.parser import ParseNotes, is_same_data, parse
+from natsfleet.shared.config.syntax.values import NESTING_MAX, ConfigMap, Data, Date, Value
+from natsfleet.shared.subjects.permission_entries import find_entry_error
 from tests.kit.call_counts import count_calls
 
 SEEDS: Final = range(8)

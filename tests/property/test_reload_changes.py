@@ -11,26 +11,26 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from services.router.auth import jwt_recheck
-from services.router.auth.authenticate import authenticate
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
-from services.router.auth.jwt_validation import InvalidJwtError, validate_user_jwt
-from services.router.auth.recheck import Keep, ReplacePermissions, recheck
-from services.router.auth.result import AuthContext, Authorized
-from services.router.config.compiler import compile_router_config
-from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.metadata import ConnectionMetadata
-from services.router.lifecycle.changes import compare_configs
-from services.shared.config.options.accounts import AccountLimits, AccountOptions
-from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
-from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options
-from services.shared.identity.permissions import Permissions, SubjectPermission
-from services.shared.process import option_edits
-from services.shared.process.control import ControlChannel, Reload, Start
-from services.shared.process.option_edits import EDITS_PER_PART, KeepAccounts, KeepUsers, list_edits
+from natsfleet.router.auth import jwt_recheck
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind
+from natsfleet.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
+from natsfleet.router.auth.jwt_validation import InvalidJwtError, validate_user_jwt
+from natsfleet.router.auth.recheck import Keep, ReplacePermissions, recheck
+from natsfleet.router.auth.result import AuthContext, Authorized
+from natsfleet.router.config.compiler import compile_router_config
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.connections.metadata import ConnectionMetadata
+from natsfleet.router.lifecycle.changes import compare_configs
+from natsfleet.shared.config.options.accounts import AccountLimits, AccountOptions
+from natsfleet.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from natsfleet.shared.config.options.listeners import MqttOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.process import option_edits
+from natsfleet.shared.process.control import ControlChannel, Reload, Start
+from natsfleet.shared.process.option_edits import EDITS_PER_PART, KeepAccounts, KeepUsers, list_edits
 from tests.kit.config_files import options
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
 from tests.property.linear_cost.router import plan_router

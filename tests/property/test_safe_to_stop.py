@@ -8,8 +8,8 @@ import random
 from collections import Counter
 from itertools import combinations
 
-from services.monitor.cluster.safe_stop import check_safe_to_stop
-from services.shared.system.reports import Follower, Group, JetStreamReport, Replica
+from natsfleet.monitor.cluster.safe_stop import check_safe_to_stop
+from natsfleet.shared.system.reports import Follower, Group, JetStreamReport, Replica
 
 STATES = 3000
 

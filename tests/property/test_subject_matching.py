@@ -7,7 +7,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.subjects import tokens
+from natsfleet.shared.subjects import tokens
 
 TOKEN = st.text(st.sampled_from("ab*>"), min_size=0, max_size=3)
 SUBJECT = st.lists(TOKEN, min_size=1, max_size=5).map(".".join)

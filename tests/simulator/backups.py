@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 
 import trio
 
-from services.shared.backup.archive import END, read_entry
-from services.shared.backup.reader import StreamBounds, open_backup
-from services.tools.backup import app as backup_app
-from services.tools.backup.manifest import StreamBackup
-from services.tools.backup.repository import Repository
-from services.tools.backup.storage import DirectoryStorage
+from natsfleet.shared.backup.archive import END, read_entry
+from natsfleet.shared.backup.reader import StreamBounds, open_backup
+from natsfleet.tools.backup import app as backup_app
+from natsfleet.tools.backup.manifest import StreamBackup
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.backup.storage import DirectoryStorage
 from tests.faults.history.checker import HOLDING_LIMIT_S
 from tests.faults.history.clients import CONNECTION_ERRORS, Client, Recorder
 from tests.faults.history.records import NEVER, DeleteStream, Publish, Read, Stream

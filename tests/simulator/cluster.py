@@ -8,10 +8,10 @@ from typing import Any
 
 import trio
 
-from services.jetstream_node.meta import state_machine
-from services.jetstream_node.storage import meta_store
-from services.shared.engine.operations import META
-from services.shared.process.role_plan import JETSTREAM_ROLE
+from natsfleet.jetstream_node.meta import state_machine
+from natsfleet.jetstream_node.storage import meta_store
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE
 from tests.faults.history.clients import CONNECTION_ERRORS
 from tests.faults.history.records import Stream
 from tests.kit.jetstream import JetStreamClient, jetstream_client

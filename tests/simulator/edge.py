@@ -10,15 +10,15 @@ from functools import partial
 import msgspec
 import trio
 
-from services.shared.client.client import connect
-from services.shared.problems.site_checks import merge_sites
-from services.shared.system.enrolment import AddSite
-from services.shared.system.reports import EdgeSite, RouterReport
-from services.tools.backup import app as backup_app
-from services.tools.backup import restore_app
-from services.tools.edge.hub import add_site
-from services.tools.edge.join import set_up_site
-from services.tools.edge.site_files import SITE_FILE
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.problems.site_checks import merge_sites
+from natsfleet.shared.system.enrolment import AddSite
+from natsfleet.shared.system.reports import EdgeSite, RouterReport
+from natsfleet.tools.backup import app as backup_app
+from natsfleet.tools.backup import restore_app
+from natsfleet.tools.edge.hub import add_site
+from natsfleet.tools.edge.join import set_up_site
+from natsfleet.tools.edge.site_files import SITE_FILE
 from tests.faults.history.clients import CONNECTION_ERRORS
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, jetstream_client

@@ -10,9 +10,9 @@ from functools import partial
 
 import trio
 
-from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
-from services.shared.system.removal import Removal
-from services.tools.removal import remove_nodes
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from natsfleet.shared.system.removal import Removal
+from natsfleet.tools.removal import remove_nodes
 from tests.faults.history.clients import Recorder
 from tests.faults.history.records import Fault, FaultKind
 from tests.kit.eventually import pace

@@ -24,11 +24,11 @@ import anyio
 import trio
 from anyio.abc import SocketStream
 
-from services.jetstream_node import resources
-from services.shared.process.stall_detector import StallDetector
-from services.tools import command
-from services.tools.backup import lock
-from services.tools.edge import join
+from natsfleet.jetstream_node import resources
+from natsfleet.shared.process.stall_detector import StallDetector
+from natsfleet.tools import command
+from natsfleet.tools.backup import lock
+from natsfleet.tools.edge import join
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
 from tests.simulator.network import Network

@@ -18,7 +18,7 @@ from typing import NoReturn, Protocol
 
 import trio
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.simulator import host
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES, load_machines

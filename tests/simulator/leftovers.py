@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 
-from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
 from tests.simulator.cluster import Cluster
 from tests.simulator.machines import MACHINES
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib.util import module_from_spec, spec_from_file_location
 from types import SimpleNamespace
 
-from services.shared.engine import native
+from natsfleet.shared.engine import native
 
 MACHINES = SimpleNamespace()
 """It is empty until `load_machines` runs, because benchmarks import modules of the tests with a release build."""

@@ -14,20 +14,20 @@ from typing import NamedTuple
 
 import trio
 
-from services.jetstream_node.main_loop import JetStreamService
-from services.jetstream_node.resources import open_resources
-from services.jetstream_node.wiring import Core
-from services.router.config.compiler import enabled_cluster, enabled_mqtt
-from services.router.server import serve
-from services.router.startup import ENTROPY_BYTES, build_core
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.config.options.node import Options
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process import control
-from services.shared.process.control import ChannelClosedError, ControlChannel, create_logger
-from services.shared.process.node_identity import make_identity
-from services.shared.process.role_plan import (
+from natsfleet.jetstream_node.main_loop import JetStreamService
+from natsfleet.jetstream_node.resources import open_resources
+from natsfleet.jetstream_node.wiring import Core
+from natsfleet.router.config.compiler import enabled_cluster, enabled_mqtt
+from natsfleet.router.server import serve
+from natsfleet.router.startup import ENTROPY_BYTES, build_core
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process import control
+from natsfleet.shared.process.control import ChannelClosedError, ControlChannel, create_logger
+from natsfleet.shared.process.node_identity import make_identity
+from natsfleet.shared.process.role_plan import (
     CLUSTER_LISTENER,
     JETSTREAM_ROLE,
     LEAF_LISTENER,
@@ -36,8 +36,8 @@ from services.shared.process.role_plan import (
     ROUTER_ROLE,
     RolePlan,
 )
-from services.shared.role_link.fd_passing import RENDEZVOUS, make_rendezvous
-from services.supervisor.node.roles import ROLES
+from natsfleet.shared.role_link.fd_passing import RENDEZVOUS, make_rendezvous
+from natsfleet.supervisor.node.roles import ROLES
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
 from tests.simulator.marks import Failure

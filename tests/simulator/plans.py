@@ -7,7 +7,7 @@ import itertools
 import random
 from dataclasses import replace
 
-from services.jetstream_node.rpc.peer_rpc import RETRY_S
+from natsfleet.jetstream_node.rpc.peer_rpc import RETRY_S
 from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names

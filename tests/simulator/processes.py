@@ -13,7 +13,7 @@ from typing import Any
 
 import trio
 
-from services.shared.process.wall_clock import WALL_CLOCK, WallClock
+from natsfleet.shared.process.wall_clock import WALL_CLOCK, WallClock
 from tests.simulator.machines import MACHINES
 
 STEP_NS = 2_000

@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from services.shared.wire.edge import RECORDS_STREAM
+from natsfleet.shared.wire.edge import RECORDS_STREAM
 from tests.faults.history.clients import CONNECTION_ERRORS, Client
 from tests.faults.history.records import CreateStream, Publish, Stream, Update
 from tests.faults.history.streams import STREAMS, list_subjects

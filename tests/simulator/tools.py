@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
-from services.shared.client.errors import CommandError
-from services.shared.client.settings import ConnectionSettings
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.settings import ConnectionSettings
 from tests.simulator.log import Log
 from tests.simulator.nodes import Node
 

@@ -66,7 +66,8 @@ def imports(path: str) -> Iterator[tuple[str, int]]:
 
 def module_name(path: str) -> str:
     """Convert a path such as `services/router/app.py` to its module name."""
-    return path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    importable = re.sub("^services/", "natsfleet/", path)
+    return importable.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
 
 def without_rust_tests(source: str) -> str:

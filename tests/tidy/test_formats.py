@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.shared.telemetry.release import STORE_FORMAT_MIN
-from services.shared.wire import stored_formats
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MIN
+from natsfleet.shared.wire import stored_formats
 from tests.tidy.repository import forbid, paths, text
 
 REPLAYING_MODULES: Final = (

@@ -92,7 +92,7 @@ JSON_READERS: Final = (
 
 def test_untrusted_json_has_one_decoder() -> None:
     users = {
-        path: f"calls {found[0]}; use services.shared.wire.untrusted_json instead"
+        path: f"calls {found[0]}; use natsfleet.shared.wire.untrusted_json instead"
         for path in paths("services", suffix=".py")
         if not path.startswith(JSON_READERS) and (found := JSON_DECODERS.search(text(path)))
     }
@@ -128,7 +128,7 @@ def test_no_unused_modules() -> None:
     sources = "".join(text(path) for path in [*modules, "pyproject.toml"])
     # The declaration of an option names its parser as "MODULE.FUNCTION".
     parsers = re.findall(r'(?:Option\(\s*"[^"]+",\s*|find_parser\()"(\w+)\.\w+"', sources)
-    imported |= {f"services.shared.config.schema.{module}" for module in parsers}
+    imported |= {f"natsfleet.shared.config.schema.{module}" for module in parsers}
     dead = {
         path: "is not imported anywhere in services"
         for path in modules

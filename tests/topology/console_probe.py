@@ -11,11 +11,11 @@ from urllib.parse import urlsplit
 
 import trio
 
-from services.shared.client.client import Access, Client
-from services.shared.client.credentials import Login, parse_credentials
-from services.shared.client.errors import CommandError
-from services.shared.client.handshake import TlsPolicy
-from services.shared.client.settings import ConnectionSettings
+from natsfleet.shared.client.client import Access, Client
+from natsfleet.shared.client.credentials import Login, parse_credentials
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.handshake import TlsPolicy
+from natsfleet.shared.client.settings import ConnectionSettings
 
 UNVERIFIED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 UNVERIFIED.check_hostname, UNVERIFIED.verify_mode = False, ssl.CERT_NONE

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from services.shared.wire.jetstream_values import TARGET_KEY
+from natsfleet.shared.wire.jetstream_values import TARGET_KEY
 from tests.kit.deployments import deployment
 from tests.kit.detours import API, DETOURS, PERMISSIONS, Attempt
 from tests.kit.eventually import eventually

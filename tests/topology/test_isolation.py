@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from services.shared.wire import internal_subjects
+from natsfleet.shared.wire import internal_subjects
 from tests.kit.clusters import wait_for_delivery
 from tests.kit.jetstream import JETSTREAM, jetstream_client
 from tests.kit.superclusters import read_until_pong

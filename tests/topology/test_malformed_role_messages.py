@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import pytest
 import trio
 
-from services.shared.role_link.handshake import log_in
-from services.shared.wire import internal_subjects
+from natsfleet.shared.role_link.handshake import log_in
+from natsfleet.shared.wire import internal_subjects
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.ports import free_ports

@@ -15,8 +15,8 @@ from bench.shapes.connection import Fields, encode_fields, encode_publish
 from bench.shapes.operations.operation import Effect, Operation, Trial
 from bench.shapes.shapes import STREAM
 from bench.shapes.stream import PAYLOAD
-from services.shared.backup.requests import Fragment, ImportBatch, Piece
-from services.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.backup.requests import Fragment, ImportBatch, Piece
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 
 _COPY = "COPY"
 _CHUNK_BYTES = 512 * 1024

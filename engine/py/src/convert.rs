@@ -63,7 +63,7 @@ impl<'py, T: ToPy> IntoPyObject<'py> for Out<T> {
 macro_rules! class {
     ($py:ident, $module:ident . $name:ident) => {{
         static CLASS: pyo3::sync::PyOnceLock<Py<pyo3::types::PyType>> = pyo3::sync::PyOnceLock::new();
-        CLASS.import($py, concat!("services.shared.engine.", stringify!($module)), stringify!($name))?
+        CLASS.import($py, concat!("natsfleet.shared.engine.", stringify!($module)), stringify!($name))?
     }};
 }
 
@@ -228,7 +228,7 @@ impl ToPy for EncodedJson {
 impl ToPy for CloseReason {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> {
         static CLASS: pyo3::sync::PyOnceLock<Py<pyo3::types::PyType>> = pyo3::sync::PyOnceLock::new();
-        CLASS.import(py, "services.shared.wire.close_reasons", "CloseReason")?.call1((self.code(),))
+        CLASS.import(py, "natsfleet.shared.wire.close_reasons", "CloseReason")?.call1((self.code(),))
     }
 }
 

@@ -29,7 +29,7 @@ use pyo3::prelude::*;
 #[global_allocator]
 static ALLOCATOR: CachingAllocator = CachingAllocator;
 
-/// The native half of `services.shared.engine`.
+/// The native half of `natsfleet.shared.engine`.
 #[pymodule]
 fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<api::AuditEncoder>()?;

@@ -9,20 +9,20 @@ from typing import Final, Literal
 import msgspec
 import trio
 
-from services.jetstream_node.api.meta_leader.node_removal import NodeRemover
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.stepdown import balance_leaders
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.engine.operations import META
-from services.shared.system.removal import Removal, RemovalStatus
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.plurals import counted
+from natsfleet.jetstream_node.api.meta_leader.node_removal import NodeRemover
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.stepdown import balance_leaders
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.system.removal import Removal, RemovalStatus
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.plurals import counted
 
 TRANSFERS_AT_ONCE: Final = 64
 TRANSFER_TIMEOUT_S: Final = 2.0

@@ -7,13 +7,13 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.schema.errors import ApiError, unavailable
-from services.jetstream_node.streams.registry import Registry
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.operations import META
-from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.json_text import encode_json
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.shared.wire.json_text import encode_json
 
 POLL_S: Final = 0.5
 

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.subject_index import find_overlaps
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.subject_index import find_overlaps
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
 
 
 def adapt_consumers(configs: Mapping[str, ConsumerConfig], stream: StreamConfig) -> dict[str, ConsumerConfig]:

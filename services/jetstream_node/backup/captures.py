@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 import trio
 from msgspec import Raw
 
-from services.jetstream_node.backup.consumers import encode_saved_consumers
-from services.jetstream_node.schema.config import encode_config
-from services.jetstream_node.schema.decoding import decode_stream_config
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine import queries
-from services.shared.engine.operations import Archive, ArchiveChunk, ConfirmLeadership, ReleaseCapture
-from services.shared.process.batches import PAGE_SIZE
+from natsfleet.jetstream_node.backup.consumers import encode_saved_consumers
+from natsfleet.jetstream_node.schema.config import encode_config
+from natsfleet.jetstream_node.schema.decoding import decode_stream_config
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.operations import Archive, ArchiveChunk, ConfirmLeadership, ReleaseCapture
+from natsfleet.shared.process.batches import PAGE_SIZE
 
 _ID_MAX: Final = 1 << 52
 """IDs are random, so that no other node or process mistakes one for its own. Any JSON decoder keeps them exact."""

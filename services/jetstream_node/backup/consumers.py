@@ -8,27 +8,27 @@ from typing import TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.backup.adaptation import adapt_consumers
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
-from services.jetstream_node.schema.decoding import decode_consumer_config
-from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.shared.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry
-from services.shared.backup.consumers import (
+from natsfleet.jetstream_node.backup.adaptation import adapt_consumers
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
+from natsfleet.jetstream_node.schema.decoding import decode_consumer_config
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
+from natsfleet.shared.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry
+from natsfleet.shared.backup.consumers import (
     ConsumerState,
     Part,
     SavedConsumer,
     SplitConsumer,
     iter_parts,
 )
-from services.shared.backup.reader import ENTRY_BYTES_MAX
-from services.shared.engine import commands
-from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson
-from services.shared.engine.queries import CapturedStream, ConsumerBackup, LetterBackup, StreamState
-from services.shared.wire.go_json.decoding import from_json
-from services.shared.wire.go_json.encoding import encode_struct
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json, merge_objects
+from natsfleet.shared.backup.reader import ENTRY_BYTES_MAX
+from natsfleet.shared.engine import commands
+from natsfleet.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson
+from natsfleet.shared.engine.queries import CapturedStream, ConsumerBackup, LetterBackup, StreamState
+from natsfleet.shared.wire.go_json.decoding import from_json
+from natsfleet.shared.wire.go_json.encoding import encode_struct
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.json_text import encode_json, merge_objects
 
 
 class CreateStep(msgspec.Struct, frozen=True, tag="create_consumer"):

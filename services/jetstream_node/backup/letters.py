@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from services.jetstream_node.schema.config import NAME_CHARS_MAX
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.backup.requests import SEQUENCE_MAX
-from services.shared.engine.queries import LetterBackup
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import is_valid_name
+from natsfleet.jetstream_node.schema.config import NAME_CHARS_MAX
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.backup.requests import SEQUENCE_MAX
+from natsfleet.shared.engine.queries import LetterBackup
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import is_valid_name
 
 _INT64_MAX: Final = (1 << 63) - 1
 _DELIVERIES_MAX: Final = (1 << 32) - 1

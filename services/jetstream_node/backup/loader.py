@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from services.jetstream_node.schema.config import StreamConfig, StreamSource
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.sources import format_label
-from services.shared.backup.requests import HEADROOM_BYTES
-from services.shared.engine import commands
-from services.shared.engine.archives import Summary
-from services.shared.engine.commands import LoadResult, SequenceRange, SourcePosition
-from services.shared.engine.native import summarize_entries
-from services.shared.engine.operations import Restore
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.sources import format_label
+from natsfleet.shared.backup.requests import HEADROOM_BYTES
+from natsfleet.shared.engine import commands
+from natsfleet.shared.engine.archives import Summary
+from natsfleet.shared.engine.commands import LoadResult, SequenceRange, SourcePosition
+from natsfleet.shared.engine.native import summarize_entries
+from natsfleet.shared.engine.operations import Restore
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 MESSAGES_MAX: Final = 200_000
 """Maximum number of messages per batch. A small message is several times larger in the WAL than in an archive."""

@@ -10,31 +10,31 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.backup.captures import Capture
-from services.jetstream_node.backup.consumers import encode_archive_head
-from services.jetstream_node.backup.loader import check_batch_size
-from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.advisories import ClientInfo, backup_event
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
-from services.jetstream_node.transport.tags import BACKUP_TAG
-from services.shared.backup.archive import END, encode_entry
-from services.shared.backup.consumers import SavedConsumer, SplitConsumer
-from services.shared.backup.letters import estimate_size
-from services.shared.backup.reader import Backup, StreamBounds, open_backup, split_batches
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Subscription
-from services.shared.engine.native import S2Session
-from services.shared.engine.queries import StreamState
-from services.shared.process.batches import for_each_batch
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.lines import encode_headers, escape
-from services.shared.wire.times import rfc3339
+from natsfleet.jetstream_node.backup.captures import Capture
+from natsfleet.jetstream_node.backup.consumers import encode_archive_head
+from natsfleet.jetstream_node.backup.loader import check_batch_size
+from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.advisories import ClientInfo, backup_event
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.jetstream_node.transport.requester import NUID_CHARS, generate_token
+from natsfleet.jetstream_node.transport.tags import BACKUP_TAG
+from natsfleet.shared.backup.archive import END, encode_entry
+from natsfleet.shared.backup.consumers import SavedConsumer, SplitConsumer
+from natsfleet.shared.backup.letters import estimate_size
+from natsfleet.shared.backup.reader import Backup, StreamBounds, open_backup, split_batches
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Subscription
+from natsfleet.shared.engine.native import S2Session
+from natsfleet.shared.engine.queries import StreamState
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.lines import encode_headers, escape
+from natsfleet.shared.wire.times import rfc3339
 
 TIMEOUT_S: Final = 5.0
 START_DELAY_S: Final = 0.1
@@ -234,7 +234,7 @@ class BackupTransfers:
         on_received: Callable[[IO[bytes], bytes], Awaitable[bytes]],
     ) -> int:
         """Spool chunks until the upload ends or times out. Return the number of bytes received."""
-        from services.shared.backup.spool import open_spool  # Lazy: it loads `cryptography`.
+        from natsfleet.shared.backup.spool import open_spool  # Lazy: it loads `cryptography`.
 
         account = subscriptions[0].account
         try:

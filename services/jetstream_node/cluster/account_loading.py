@@ -10,18 +10,18 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
-from services.jetstream_node.streams.registry import Account, Registry
-from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.tags import LOAD_ACCOUNT_TAG
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Subscription
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import META
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.process.ticks import wait_for_tick
-from services.shared.wire.internal_subjects import loaded_marker, loaded_response
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.jetstream_node.transport.tags import LOAD_ACCOUNT_TAG
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Subscription
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.wire.internal_subjects import loaded_marker, loaded_response
 
 CHECK_INTERVAL_S: Final = 0.5
 RETRY_MAX_S: Final = 30.0

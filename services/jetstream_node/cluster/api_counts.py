@@ -13,9 +13,9 @@ import msgspec
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.streams.registry import ApiCounts, Registry
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.process.ticks import find_next_tick
+from natsfleet.jetstream_node.streams.registry import ApiCounts, Registry
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.process.ticks import find_next_tick
 
 REPORT_INTERVAL_S: Final = 1.0
 REPEAT_ROUNDS: Final = 60

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.shared.engine.operations import META
-from services.shared.telemetry.log import Logger
-from services.shared.telemetry.release import STORE_FORMAT_MIN
-from services.shared.wire.stored_formats import UPGRADE_PATHS
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MIN
+from natsfleet.shared.wire.stored_formats import UPGRADE_PATHS
 
 ABSENT_NODES_TIMEOUT_S: Final = 5.0
 """How long a conversion waits to hear every node. One that is running announces itself each second."""

@@ -7,15 +7,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.cluster.roster import peer_id
-from services.jetstream_node.meta.placement import has_quorum
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import Placement, StreamConfig
-from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
-from services.shared.engine.operations import FollowerStatus, RaftStatus
-from services.shared.system.jetstream_status import ApiBacklog, CatchUp, MetaClusterInfo, MetaSnapshot, PeerInfo
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.times import ZERO_TIME, rfc3339
+from natsfleet.jetstream_node.cluster.roster import peer_id
+from natsfleet.jetstream_node.meta.placement import has_quorum
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.config import Placement, StreamConfig
+from natsfleet.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
+from natsfleet.shared.engine.operations import FollowerStatus, RaftStatus
+from natsfleet.shared.system.jetstream_status import ApiBacklog, CatchUp, MetaClusterInfo, MetaSnapshot, PeerInfo
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.times import ZERO_TIME, rfc3339
 
 _STORAGE_CODES: Final = {"file": "F", "memory": "M"}
 

@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from services.jetstream_node.meta.signals import GroupSignals
-from services.shared.engine.operations import META
+from natsfleet.jetstream_node.meta.signals import GroupSignals
+from natsfleet.shared.engine.operations import META
 
 STEP_DOWN_MEMORY_NS: Final = 4_000_000_000
 """How long a former leader remembers its step-down. No request waits longer."""

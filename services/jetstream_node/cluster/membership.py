@@ -10,16 +10,16 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.roster import NODES_MAX, Roster
-from services.jetstream_node.meta import bootstrap
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.telemetry.log import Logger
-from services.shared.telemetry.release import STORE_FORMAT_MIN
-from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL, HELLO
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.roster import NODES_MAX, Roster
+from natsfleet.jetstream_node.meta import bootstrap
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MIN
+from natsfleet.shared.wire.internal_subjects import CLUSTER_PROTOCOL, HELLO
 
 REJOIN_GRACE_NS: Final = 3_000_000_000
 """Time that a returning node needs to establish routes to all peers."""

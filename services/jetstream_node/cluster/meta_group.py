@@ -13,20 +13,20 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.supercluster import MIN_FULL_CLUSTER, Supercluster
-from services.jetstream_node.meta import bootstrap, entries, home
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Join, PeerStatus, decide
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.node_file import NodeFile
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import META, ChangeMembers, CreateMeta, JoinMeta, LeaveMeta, Rescue, SetMetaId
-from services.shared.process.ticks import find_next_tick
-from services.shared.telemetry.log import Logger
-from services.shared.telemetry.release import STORE_FORMAT_MIN
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.supercluster import MIN_FULL_CLUSTER, Supercluster
+from natsfleet.jetstream_node.meta import bootstrap, entries, home
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Join, PeerStatus, decide
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.node_file import NodeFile
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import META, ChangeMembers, CreateMeta, JoinMeta, LeaveMeta, Rescue, SetMetaId
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MIN
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
 BOOTSTRAP_DELAY_S: Final = 2.0

@@ -9,9 +9,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.entries import Voter
-from services.jetstream_node.meta.placement import (
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.entries import Voter
+from natsfleet.jetstream_node.meta.placement import (
     Candidate,
     NodeLoads,
     available_bytes,
@@ -19,12 +19,12 @@ from services.jetstream_node.meta.placement import (
     record_stream,
     select_peers,
 )
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Stream
-from services.shared.cluster.reply_hashes import find_client_cluster
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.shared.cluster.reply_hashes import find_client_cluster
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 
 class StoredSizes:

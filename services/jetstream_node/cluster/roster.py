@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.announcement import Announcement
-from services.shared.wire.base62 import short_hash
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.shared.wire.base62 import short_hash
 
 OFFLINE_AFTER_NS: Final = 5_000_000_000
 """A node is considered offline after this long without an announcement."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.schema.config import Placement
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.schema.config import Placement
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
 
 
 def balance_leaders(candidates: Mapping[int, Sequence[int]]) -> dict[int, int]:

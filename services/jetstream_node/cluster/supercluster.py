@@ -6,12 +6,12 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta import home
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.shared.role_link.info import RouterInfo
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta import home
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.shared.role_link.info import RouterInfo
+from natsfleet.shared.telemetry.log import Logger
 
 MIN_FULL_CLUSTER: Final = 3
 """Routes that name fewer nodes may be only a seed."""

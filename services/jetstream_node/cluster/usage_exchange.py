@@ -16,15 +16,15 @@ import msgspec
 import trio
 from msgspec import Meta, Struct
 
-from services.jetstream_node.cluster.api_counts import ApiCountExchange, ApiReport
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Registry
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.events import Delivery
-from services.shared.engine.operations import AwaitUsage, SetRemoteUsage, StreamUsage
-from services.shared.process.ticks import find_next_tick
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.jetstream_node.cluster.api_counts import ApiCountExchange, ApiReport
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.operations import AwaitUsage, SetRemoteUsage, StreamUsage
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 REPORT_INTERVAL_S: Final = 0.02
 """The minimum time between reports. It bounds how far an account can exceed a limit."""

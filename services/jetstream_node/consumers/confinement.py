@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
 
 CONFINED_KEY: Final = "_nats.fleet.confined"
 """Client libraries ignore the keys below `_nats.` when they compare configurations."""

@@ -9,10 +9,10 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 SECOND_NS: Final = 1_000_000_000
 ACK_WAIT_NS: Final = 30 * SECOND_NS

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 Group: TypeAlias = list[list[str]]
 """Tokenized filters, each followed by `END`."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 
-from services.jetstream_node.consumers.filters import (
+from natsfleet.jetstream_node.consumers.filters import (
     END,
     GROUP_STEPS,
     Group,
@@ -16,9 +16,9 @@ from services.jetstream_node.consumers.filters import (
     split_by_token,
     tokenize,
 )
-from services.jetstream_node.schema.config import ConsumerConfig, ReplicaRule, StreamConfig, StreamConsumerLimits
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, ReplicaRule, StreamConfig, StreamConsumerLimits
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 
 class _Node:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.jetstream_node.consumers.filters import get_filters
-from services.jetstream_node.schema.config import NAME_CHARS_MAX, ConsumerConfig, StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import CAUSES, CAUSES_KEY, ORDER_KEY, TARGET_KEY, is_valid_name
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.consumers.filters import get_filters
+from natsfleet.jetstream_node.schema.config import NAME_CHARS_MAX, ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import CAUSES, CAUSES_KEY, ORDER_KEY, TARGET_KEY, is_valid_name
+from natsfleet.shared.wire.quote import quote
 
 TOKENS_MAX: Final = 16
 TOKEN_POSITION_MAX: Final = 255

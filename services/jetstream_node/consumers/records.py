@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from services.jetstream_node.meta.entries import ConsumerRecord
-from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
-from services.jetstream_node.streams.registry import Consumer
-from services.shared.wire.json_text import encode_json
+from natsfleet.jetstream_node.meta.entries import ConsumerRecord
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from natsfleet.jetstream_node.streams.registry import Consumer
+from natsfleet.shared.wire.json_text import encode_json
 
 RECORD_BYTES_MAX: Final = 64 * 1024
 """Every node holds every record. This is enough for about a thousand consumers."""

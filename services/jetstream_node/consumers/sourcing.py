@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.jetstream_node.consumers.defaults import SECOND_NS
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.consumers.defaults import SECOND_NS
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.streams.registry import Stream
 
 
 def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> ConsumerConfig:

@@ -8,10 +8,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.consumers.defaults import apply_defaults, apply_ephemeral_default, is_flow_ack_heartbeat
-from services.jetstream_node.consumers.filters import get_filters, has_redundant_filter
-from services.jetstream_node.consumers.metadata import check_order_key, check_order_update, parse_target
-from services.jetstream_node.schema.config import (
+from natsfleet.jetstream_node.consumers.defaults import apply_defaults, apply_ephemeral_default, is_flow_ack_heartbeat
+from natsfleet.jetstream_node.consumers.filters import get_filters, has_redundant_filter
+from natsfleet.jetstream_node.consumers.metadata import check_order_key, check_order_update, parse_target
+from natsfleet.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
@@ -21,16 +21,16 @@ from services.jetstream_node.schema.config import (
     metadata_size,
     with_api_level,
 )
-from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.schema.text_fields import check_text_fields
-from services.jetstream_node.streams.subjects import is_too_long
-from services.jetstream_node.streams.validation import REPLICAS_MAX
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import is_valid_name
-from services.shared.wire.quote import quote
-from services.shared.wire.times import ZERO_TIME, format_go_duration
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_stream
+from natsfleet.jetstream_node.schema.text_fields import check_text_fields
+from natsfleet.jetstream_node.streams.subjects import is_too_long
+from natsfleet.jetstream_node.streams.validation import REPLICAS_MAX
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import is_valid_name
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import ZERO_TIME, format_go_duration
 
 MILLISECOND_NS: Final = 1_000_000
 _GROUP: Final = re.compile(r"[a-zA-Z0-9/_=-]{1,16}")

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.declarations.changes import (
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.declarations.changes import (
     DeclarationError,
     Update,
     find_obstacle,
@@ -18,21 +18,21 @@ from services.jetstream_node.declarations.changes import (
     plan_protection,
     plan_update,
 )
-from services.jetstream_node.declarations.checks import DeclaredStream, check_declarations, digest_declarations
-from services.jetstream_node.declarations.hub_template import HubTemplate
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.streams.sources import list_sources
-from services.jetstream_node.transport.router_link import RouterLink
-from services.jetstream_node.wiring import Api, Core
-from services.shared.config.options.node import Options
-from services.shared.engine.operations import META
-from services.shared.process.ticks import find_next_tick
-from services.shared.system.reports import StreamName, UnappliedDeclaration
-from services.shared.telemetry.log import About
-from services.shared.wire.edge import MIRROR_API
-from services.shared.wire.go_json.encoding import encode_struct
+from natsfleet.jetstream_node.declarations.checks import DeclaredStream, check_declarations, digest_declarations
+from natsfleet.jetstream_node.declarations.hub_template import HubTemplate
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.streams.sources import list_sources
+from natsfleet.jetstream_node.transport.router_link import RouterLink
+from natsfleet.jetstream_node.wiring import Api, Core
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.system.reports import StreamName, UnappliedDeclaration
+from natsfleet.shared.telemetry.log import About
+from natsfleet.shared.wire.edge import MIRROR_API
+from natsfleet.shared.wire.go_json.encoding import encode_struct
 
 CHECK_INTERVAL_S: Final = 1.0
 RETRY_MIN_S: Final = 0.5

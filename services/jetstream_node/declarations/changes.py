@@ -8,19 +8,19 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.declarations.checks import DeclaredStream
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.extension import Stance
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.sources import build_key
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.validation import normalize_config, validate_update
-from services.shared.config.copy_rules import keep_earlier_subjects
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.subjects.tokens import covers
-from services.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
-from services.shared.wire.times import format_go_duration
+from natsfleet.jetstream_node.declarations.checks import DeclaredStream
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.extension import Stance
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.sources import build_key
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.streams.validation import normalize_config, validate_update
+from natsfleet.shared.config.copy_rules import keep_earlier_subjects
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.subjects.tokens import covers
+from natsfleet.shared.wire.jetstream_values import COPY_KEY, UNSENT_KEY
+from natsfleet.shared.wire.times import format_go_duration
 
 _LIMITS: Final = ("max_age", "max_msgs", "max_bytes", "max_msgs_per_subject")
 _REMOVING_FEATURES: Final = ("allow_msg_ttl", "allow_rollup_hdrs")

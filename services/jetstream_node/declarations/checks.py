@@ -11,26 +11,26 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams import validation
-from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.subject_index import find_first_pair
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, jetstream_limits_by_account, system_account
-from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.declared_json import DOMAIN_PLACEHOLDER, build_bucket_defaults
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.declarations import DeclaredField, EdgeOptions, StreamDeclaration
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.config.options.node import Options
-from services.shared.config.site_template import list_hub_streams, list_merged_streams, list_site_streams
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.system.reports import StreamName
-from services.shared.wire.go_json.decoding import decode_request
-from services.shared.wire.jetstream_values import CONFIRMED_KEY, STAGED_KEY
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams import validation
+from natsfleet.jetstream_node.streams.guarantees import refuse_new_sync_interval
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.streams.subject_index import find_first_pair
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, jetstream_limits_by_account, system_account
+from natsfleet.shared.cluster.advertised import configured_cluster
+from natsfleet.shared.config.declared_json import DOMAIN_PLACEHOLDER, build_bucket_defaults
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.declarations import DeclaredField, EdgeOptions, StreamDeclaration
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.site_template import list_hub_streams, list_merged_streams, list_site_streams
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.system.reports import StreamName
+from natsfleet.shared.wire.go_json.decoding import decode_request
+from natsfleet.shared.wire.jetstream_values import CONFIRMED_KEY, STAGED_KEY
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.quote import quote
 
 _DIGEST_CHARS: Final = 16
 _SAMPLE_SITE: Final = "SITE"

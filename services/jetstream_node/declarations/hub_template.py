@@ -11,21 +11,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.declarations.checks import DeclaredStream, check_hub_declarations, digest_template
-from services.jetstream_node.schema.config import StreamConfig, StreamSource
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.sources import canonicalize
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
-from services.shared.config.options.node import Options
-from services.shared.config.site_template import (
+from natsfleet.jetstream_node.declarations.checks import DeclaredStream, check_hub_declarations, digest_template
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.sources import canonicalize
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.config.options.declarations import EdgeOptions, StreamDeclaration
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.site_template import (
     list_copy_prefixes,
     list_hub_streams,
     list_merged_streams,
     list_shared_streams,
 )
-from services.shared.system.reports import StreamName
-from services.shared.wire.edge import parse_upward_prefix
+from natsfleet.shared.system.reports import StreamName
+from natsfleet.shared.wire.edge import parse_upward_prefix
 
 MISSING_COPY_S: Final = 600.0
 """A merged stream keeps its position in a copy for this long after its deletion, which may be a step of a restore."""

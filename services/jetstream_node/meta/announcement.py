@@ -7,11 +7,11 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct, field
 
-from services.jetstream_node.meta.entries import Voter
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.meta.entries import Voter
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.internal_subjects import CLUSTER_PROTOCOL
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _NODE_ID_BYTES: Final = 4
 

@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.announcement import Announcement
 
 UNKNOWN: Final = 0
 LEGACY: Final = 1

@@ -9,9 +9,9 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, field
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.shared.wire.go_json.decoding import variant_from_json
-from services.shared.wire.go_json.fields import Inline, OmitDefault
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.shared.wire.go_json.decoding import variant_from_json
+from natsfleet.shared.wire.go_json.fields import Inline, OmitDefault
 
 LEGACY_NODE_ID: Final = 1
 """The ID of a node whose store predates node IDs."""

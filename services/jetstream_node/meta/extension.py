@@ -9,10 +9,10 @@ from enum import Enum, auto
 
 from msgspec import Struct
 
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
-from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.options.node import Options
-from services.shared.role_link.info import HubRefusal
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
+from natsfleet.shared.config.options.leafnodes import RemoteOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.role_link.info import HubRefusal
 
 
 class Intent(Enum):

@@ -12,10 +12,10 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.bootstrap import UNKNOWN
-from services.shared.role_link.info import RemoteCluster
-from services.shared.telemetry.release import STORE_FORMAT_MIN
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.bootstrap import UNKNOWN
+from natsfleet.shared.role_link.info import RemoteCluster
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MIN
 
 
 class DomainView(Struct, frozen=True, kw_only=True):

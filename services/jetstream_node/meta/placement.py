@@ -11,10 +11,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.config import Placement, StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.backup.plans import NodeLoad
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import Placement, StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.backup.plans import NodeLoad
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 EXCLUDE_TAG: Final = "!jetstream"
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from services.jetstream_node.meta.announcement import derive_node_id
-from services.jetstream_node.meta.placement import has_quorum
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.shared.system.removal import Removal
+from natsfleet.jetstream_node.meta.announcement import derive_node_id
+from natsfleet.jetstream_node.meta.placement import has_quorum
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.shared.system.removal import Removal
 
 STREAM_NAMES_MAX: Final = 100
 """The number of streams that a refusal names."""

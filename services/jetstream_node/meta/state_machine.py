@@ -14,14 +14,14 @@ from typing import Final, assert_never
 from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.entries import LEGACY_NODE_ID, ConsumerRecord, MetaEntry, NodeRecord, Voter
-from services.jetstream_node.meta.placement import NodeLoads
-from services.jetstream_node.schema.config import StreamConfig
-from services.shared.wire.go_json.decoding import from_json
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.go_json.fields import OmitDefault
-from services.shared.wire.stored_formats import FIRST_LEADER_FORMAT, SEATS_FORMAT
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.entries import LEGACY_NODE_ID, ConsumerRecord, MetaEntry, NodeRecord, Voter
+from natsfleet.jetstream_node.meta.placement import NodeLoads
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.shared.wire.go_json.decoding import from_json
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.go_json.fields import OmitDefault
+from natsfleet.shared.wire.stored_formats import FIRST_LEADER_FORMAT, SEATS_FORMAT
 
 FIRST_GROUP: Final = 1
 VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13)

@@ -9,22 +9,22 @@ from contextlib import suppress
 from msgspec import Raw
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.info import (
+from natsfleet.jetstream_node.cluster.info import (
     build_meta_info,
     format_group_name,
     format_stream_group_name,
 )
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.monitoring import jsz, raftz
-from services.jetstream_node.monitoring.consumer_pages import for_each_consumer, split_groups
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.decoding import decode_consumer_config
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.shared.engine import queries
-from services.shared.engine.operations import (
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.monitoring import jsz, raftz
+from natsfleet.jetstream_node.monitoring.consumer_pages import for_each_consumer, split_groups
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.schema.decoding import decode_consumer_config
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.operations import (
     META,
     Counters,
     DiskWaits,
@@ -33,15 +33,15 @@ from services.shared.engine.operations import (
     LocalUsage,
     RaftStatus,
 )
-from services.shared.process.batches import for_each_batch
-from services.shared.system.jetstream_status import (
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.system.jetstream_status import (
     ApiBacklog,
     DiskWaitStats,
     JszOptions,
     MetaClusterInfo,
     RaftzOptions,
 )
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.json_text import encode_json
 
 
 class StatsCollector:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine import queries
-from services.shared.engine.queries import ConsumerDefinition, ConsumerView
-from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.queries import ConsumerDefinition, ConsumerView
+from natsfleet.shared.process.batches import BATCH_SIZE, PAGE_SIZE
 
 
 def split_groups(consumer_counts: Mapping[int, int]) -> Iterator[list[int]]:

@@ -13,24 +13,24 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.monitoring.incidents import IncidentReporter
-from services.jetstream_node.monitoring.survey import Surveyor
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.info import Origins
-from services.jetstream_node.storage.directory import list_quarantined
-from services.jetstream_node.streams.registry import Account, Registry
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.system import reports
-from services.shared.system.jetstream_status import Source
-from services.shared.system.reports import AccountBackup
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.monitoring.incidents import IncidentReporter
+from natsfleet.jetstream_node.monitoring.survey import Surveyor
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.schema.info import Origins
+from natsfleet.jetstream_node.storage.directory import list_quarantined
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.system import reports
+from natsfleet.shared.system.jetstream_status import Source
+from natsfleet.shared.system.reports import AccountBackup
 
 if TYPE_CHECKING:
-    from services.jetstream_node.monitoring.unsent import UnsentFinder
-    from services.jetstream_node.storage.worker_client import WorkerClient
+    from natsfleet.jetstream_node.monitoring.unsent import UnsentFinder
+    from natsfleet.jetstream_node.storage.worker_client import WorkerClient
 
 LISTED_MAX: Final = 100
 """The limit on the degraded streams, and that on the damaged ones."""
@@ -124,7 +124,7 @@ class Inspector:
 
     async def list_unsent(self, store: WorkerClient) -> list[reports.UnsentMessages]:
         if self._unsent is None:
-            from services.jetstream_node.monitoring.unsent import UnsentFinder  # Lazy import: only a site needs it.
+            from natsfleet.jetstream_node.monitoring.unsent import UnsentFinder  # Lazy import: only a site needs it.
 
             self._unsent = UnsentFinder(store, self._registry, self._leaders, domain=self._settings.domain)
         return await self._unsent.find()

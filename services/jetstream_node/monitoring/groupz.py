@@ -8,19 +8,19 @@ from functools import cache, partial
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.info import ClusterContext, build_catch_up, find_move_obstacle
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
-from services.jetstream_node.monitoring.consumer_pages import for_each_consumer
-from services.jetstream_node.monitoring.findings import Inspector
-from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine import queries
-from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
-from services.shared.linux.usage import own_usage
-from services.shared.process.batches import for_each_batch
-from services.shared.system.reports import (
+from natsfleet.jetstream_node.cluster.info import ClusterContext, build_catch_up, find_move_obstacle
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from natsfleet.jetstream_node.monitoring.consumer_pages import for_each_consumer
+from natsfleet.jetstream_node.monitoring.findings import Inspector
+from natsfleet.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
+from natsfleet.shared.linux.usage import own_usage
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.system.reports import (
     FINDINGS_MAX,
     ConsumerStatus,
     Disk,
@@ -37,7 +37,7 @@ from services.shared.system.reports import (
     UnappliedDeclaration,
     UnsentMessages,
 )
-from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
+from natsfleet.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
 
 class GroupzOptions(msgspec.Struct, frozen=True):

@@ -8,18 +8,18 @@ from typing import Final, TypeVar
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.extension import Stance
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.monitoring.healthz import NodeHealth
-from services.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Registry
-from services.jetstream_node.transport.router_link import RouterLink
-from services.shared.engine.operations import META, Inspect
-from services.shared.system.reports import StreamName
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.extension import Stance
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.monitoring.healthz import NodeHealth
+from natsfleet.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.jetstream_node.transport.router_link import RouterLink
+from natsfleet.shared.engine.operations import META, Inspect
+from natsfleet.shared.system.reports import StreamName
 
 BLOCKED_S: Final = 5.0
 """Monitoring pages stop waiting for a stream worker that has been stalled for this long."""

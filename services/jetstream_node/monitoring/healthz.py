@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct, field
 
-from services.jetstream_node.streams.registry import Account
-from services.shared.system.healthz import (
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.shared.system.healthz import (
     Fault,
     HealthError,
     HealthzOptions,
@@ -15,7 +15,7 @@ from services.shared.system.healthz import (
     check_options,
     check_routers,
 )
-from services.shared.system.reports import StreamName
+from natsfleet.shared.system.reports import StreamName
 
 
 class NodeHealth(Struct, frozen=True, kw_only=True):

@@ -8,19 +8,19 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.directory import list_quarantined
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams import advisories
-from services.jetstream_node.streams.registry import Registry
-from services.shared.engine.operations import META, Inspect
-from services.shared.engine.stream_events import Incident
-from services.shared.process.ticks import wait_for_tick
-from services.shared.system import reports
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.plurals import counted
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.directory import list_quarantined
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams import advisories
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.shared.engine.operations import META, Inspect
+from natsfleet.shared.engine.stream_events import Incident
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.system import reports
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.plurals import counted
 
 CHECK_INTERVAL_S: Final = 1.0
 RECENT_MAX: Final = 100

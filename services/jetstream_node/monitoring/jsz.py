@@ -8,14 +8,14 @@ from typing import Final
 from msgspec import UNSET, Raw, Struct, UnsetType
 from msgspec.structs import asdict
 
-from services.jetstream_node.schema.config import API_LEVEL
-from services.jetstream_node.schema.info import ClusterInfo, SourceInfo
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine.operations import StreamCounts
-from services.shared.engine.queries import DeadLetterBacklog, StreamState
-from services.shared.system.jetstream_status import (
+from natsfleet.jetstream_node.schema.config import API_LEVEL
+from natsfleet.jetstream_node.schema.info import ClusterInfo, SourceInfo
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.engine.operations import StreamCounts
+from natsfleet.shared.engine.queries import DeadLetterBacklog, StreamState
+from natsfleet.shared.system.jetstream_status import (
     ApiStats,
     JszOptions,
     MetaClusterInfo,

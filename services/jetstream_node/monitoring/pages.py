@@ -9,19 +9,19 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.monitoring import jsz
-from services.jetstream_node.monitoring.collector import StatsCollector
-from services.jetstream_node.monitoring.health import HealthMonitor
-from services.jetstream_node.monitoring.healthz import find_faults
-from services.jetstream_node.monitoring.incidents import IncidentReporter
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.operations import META
-from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz
-from services.shared.system.jetstream_status import JetStreamSummary, JszOptions, RaftzOptions
-from services.shared.system.requests import Endpoint, EndpointError, OptionsError, OptionsT, parse_request_options
-from services.shared.wire.times import rfc3339
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.monitoring import jsz
+from natsfleet.jetstream_node.monitoring.collector import StatsCollector
+from natsfleet.jetstream_node.monitoring.health import HealthMonitor
+from natsfleet.jetstream_node.monitoring.healthz import find_faults
+from natsfleet.jetstream_node.monitoring.incidents import IncidentReporter
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.system.healthz import Healthz, HealthzOptions, build_healthz
+from natsfleet.shared.system.jetstream_status import JetStreamSummary, JszOptions, RaftzOptions
+from natsfleet.shared.system.requests import Endpoint, EndpointError, OptionsError, OptionsT, parse_request_options
+from natsfleet.shared.wire.times import rfc3339
 
 _ACCOUNT_TOKEN: Final = 3
 

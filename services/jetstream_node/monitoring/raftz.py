@@ -6,10 +6,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.cluster.info import ClusterContext
-from services.jetstream_node.cluster.roster import peer_id
-from services.shared.engine.operations import RaftStatus
-from services.shared.wire.times import format_go_duration, rfc3339
+from natsfleet.jetstream_node.cluster.info import ClusterContext
+from natsfleet.jetstream_node.cluster.roster import peer_id
+from natsfleet.shared.engine.operations import RaftStatus
+from natsfleet.shared.wire.times import format_go_duration, rfc3339
 
 META_NAME: Final = "_meta_"
 

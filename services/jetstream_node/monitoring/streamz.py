@@ -10,20 +10,20 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.monitoring.findings import list_sources
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.config import encode_config
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
-from services.shared.engine import queries
-from services.shared.engine.operations import Counters
-from services.shared.process.batches import PAGE_SIZE, for_each_batch
-from services.shared.subjects.tokens import overlap
-from services.shared.system.reports import ConsumerStatus
-from services.shared.system.stream_lists import (
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.monitoring.findings import list_sources
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.schema.config import encode_config
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.operations import Counters
+from natsfleet.shared.process.batches import PAGE_SIZE, for_each_batch
+from natsfleet.shared.subjects.tokens import overlap
+from natsfleet.shared.system.reports import ConsumerStatus
+from natsfleet.shared.system.stream_lists import (
     BUCKET_PREFIXES,
     ConsumerRow,
     StreamDetail,

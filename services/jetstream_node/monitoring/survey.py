@@ -13,21 +13,21 @@ from typing import Final
 import msgspec
 import trio
 
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.capacity import find_consumer_limit
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.operations import ClockProblem, NearQuotas, Status, Survey
-from services.shared.engine.queries import StreamSurvey
-from services.shared.engine.stream_events import Notification
-from services.shared.process.ticks import wait_for_tick
-from services.shared.system import reports
-from services.shared.system.causes import Cause, find_error_cause
-from services.shared.system.harms import HarmCounts
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.capacity import find_consumer_limit
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.operations import ClockProblem, NearQuotas, Status, Survey
+from natsfleet.shared.engine.queries import StreamSurvey
+from natsfleet.shared.engine.stream_events import Notification
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.system import reports
+from natsfleet.shared.system.causes import Cause, find_error_cause
+from natsfleet.shared.system.harms import HarmCounts
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 INTERVAL_S: Final = 5.0
 SLOW_FSYNC_S: Final = 0.25

@@ -12,27 +12,27 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.api.maintenance import Maintenance, MaintenanceRequest
-from services.jetstream_node.monitoring.groupz import GroupReporter, GroupzOptions
-from services.jetstream_node.monitoring.health import WorkerBlockedError
-from services.jetstream_node.monitoring.pages import MonitoringPages
-from services.jetstream_node.monitoring.streamz import StreamLister
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import IDLE_POLL_S
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.role_plan import Identity
-from services.shared.process.ticks import find_next_tick, wait_for_tick
-from services.shared.system.jetstream_status import STREAM_ENDPOINTS
-from services.shared.system.requests import SystemServices, encode_response, server_subjects
-from services.shared.system.server_info import ServerInfo
-from services.shared.system.stream_lists import StreamzOptions
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import JETSTREAM_STATS
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.api.maintenance import Maintenance, MaintenanceRequest
+from natsfleet.jetstream_node.monitoring.groupz import GroupReporter, GroupzOptions
+from natsfleet.jetstream_node.monitoring.health import WorkerBlockedError
+from natsfleet.jetstream_node.monitoring.pages import MonitoringPages
+from natsfleet.jetstream_node.monitoring.streamz import StreamLister
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import IDLE_POLL_S
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.process.ticks import find_next_tick, wait_for_tick
+from natsfleet.shared.system.jetstream_status import STREAM_ENDPOINTS
+from natsfleet.shared.system.requests import SystemServices, encode_response, server_subjects
+from natsfleet.shared.system.server_info import ServerInfo
+from natsfleet.shared.system.stream_lists import StreamzOptions
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import JETSTREAM_STATS
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 STATS_INTERVAL_S: Final = 1.0
 """Interval between statistics updates to the routers."""

@@ -13,16 +13,16 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Consumer, Registry, Stream
-from services.shared.engine import queries
-from services.shared.process.batches import PAGE_SIZE, for_each_batch
-from services.shared.system.reports import StreamName, UnsentMessages
-from services.shared.wire.jetstream_values import COPY_KEY
-from services.shared.wire.times import SECOND_NS, parse_rfc3339_ns
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Consumer, Registry, Stream
+from natsfleet.shared.engine import queries
+from natsfleet.shared.process.batches import PAGE_SIZE, for_each_batch
+from natsfleet.shared.system.reports import StreamName, UnsentMessages
+from natsfleet.shared.wire.jetstream_values import COPY_KEY
+from natsfleet.shared.wire.times import SECOND_NS, parse_rfc3339_ns
 
 IN_FLIGHT_S: Final = 1.0
 """Younger messages are on their way, and are no backlog."""

@@ -12,18 +12,18 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.jetstream_node.streams.subjects import iter_claimed_subjects
-from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.tags import CLAIM_TAG, SWAP_TAG
-from services.shared.engine.messages import Message, Subscription
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import META
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import API_CLAIM, claim_queue, silent_node
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.jetstream_node.streams.subjects import iter_claimed_subjects
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.jetstream_node.transport.tags import CLAIM_TAG, SWAP_TAG
+from natsfleet.shared.engine.messages import Message, Subscription
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import API_CLAIM, claim_queue, silent_node
 
 CONFIRM_TIMEOUT_S: Final = 1.0
 """How long a node waits for the routers to confirm. One that hangs never does."""

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.consumers.records import RECORD_BYTES_MAX, build_record, is_recorded
-from services.jetstream_node.meta.entries import RecordConsumers
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Registry
-from services.shared.engine.operations import META
-from services.shared.process.ticks import wait_for_tick
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.consumers.records import RECORD_BYTES_MAX, build_record, is_recorded
+from natsfleet.jetstream_node.meta.entries import RecordConsumers
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 INTERVAL_S: Final = 1.0
 

@@ -12,19 +12,19 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import StreamSource
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.guarantees import forbids_stale_reads
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.subjects import api_prefixes
-from services.shared.engine import queries
-from services.shared.engine.messages import DIRECT_GET, KIND_BITS, Subscription
-from services.shared.engine.operations import ForwardGets
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.config import StreamSource
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.guarantees import forbids_stale_reads
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.streams.subjects import api_prefixes
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.messages import DIRECT_GET, KIND_BITS, Subscription
+from natsfleet.shared.engine.operations import ForwardGets
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 QUEUE: Final = "_sys_"
 CAUGHT_UP_LAG: Final = 10

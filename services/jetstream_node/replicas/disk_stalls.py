@@ -11,14 +11,14 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.shared.engine.operations import META
-from services.shared.process.ticks import find_next_tick
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.telemetry.log import Logger
 
 STALL_S: Final = 1.0
 """A disk that has delayed the stream worker for this long is slow or hung."""

@@ -9,30 +9,30 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from services.jetstream_node.consumers.confinement import is_confined
-from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode_consumer_config
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage.proposal import Proposal
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams import advisories
-from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.subjects import (
+from natsfleet.jetstream_node.consumers.confinement import is_confined
+from natsfleet.jetstream_node.consumers.index import ConsumerIndex
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.decoding import decode_consumer_config
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from natsfleet.jetstream_node.storage.proposal import Proposal
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams import advisories
+from natsfleet.jetstream_node.streams.advisories import Advisory
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.streams.subjects import (
     DeadLetterSubjects,
     iter_consumer_subscriptions,
     iter_stream_subscriptions,
 )
-from services.shared.engine import commands, queries
-from services.shared.engine.documents import ConsumerConfigJson
-from services.shared.engine.messages import KIND_BITS, PUBLISH, Subscription
-from services.shared.engine.queries import ConsumerView
-from services.shared.process.batches import PAGE_SIZE, for_each_batch
-from services.shared.wire.go_json.encoding import encode_struct
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.engine.documents import ConsumerConfigJson
+from natsfleet.shared.engine.messages import KIND_BITS, PUBLISH, Subscription
+from natsfleet.shared.engine.queries import ConsumerView
+from natsfleet.shared.process.batches import PAGE_SIZE, for_each_batch
+from natsfleet.shared.wire.go_json.encoding import encode_struct
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 
 class StreamLifecycle:

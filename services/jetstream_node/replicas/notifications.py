@@ -7,17 +7,17 @@ from contextlib import AbstractAsyncContextManager, suppress
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.identity import HistoryChange
-from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.streams.advisories import from_notification
-from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
-from services.shared.engine.stream_events import Notification
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.identity import HistoryChange
+from natsfleet.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from natsfleet.jetstream_node.streams.advisories import from_notification
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from natsfleet.shared.engine.stream_events import Notification
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.quote import quote
 
 
 class NotificationHandler:

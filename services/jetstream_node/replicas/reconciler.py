@@ -13,33 +13,33 @@ from typing import Final, Protocol, assert_never
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
-from services.jetstream_node.meta.signals import GroupSignals
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
-from services.jetstream_node.replicas.claims import Claims
-from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
-from services.jetstream_node.replicas.stream_subjects import StreamSubjects
-from services.jetstream_node.replicas.swaps import Swaps
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
-from services.jetstream_node.streams.staging import encode_engine_config, is_engine_config
-from services.shared.engine import commands, queries
-from services.shared.engine.operations import (
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker, epoch
+from natsfleet.jetstream_node.meta.signals import GroupSignals
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from natsfleet.jetstream_node.replicas.claims import Claims
+from natsfleet.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.replicas.steps import ReplicaState, Step, next_step
+from natsfleet.jetstream_node.replicas.stream_subjects import StreamSubjects
+from natsfleet.jetstream_node.replicas.swaps import Swaps
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from natsfleet.jetstream_node.streams.staging import encode_engine_config, is_engine_config
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.engine.operations import (
     Assign,
     GroupStatus,
     LastMessageTime,
     Quarantine,
     RemoveStream,
 )
-from services.shared.engine.stream_events import RoleName
-from services.shared.process.batches import BATCH_SIZE, for_each_batch
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.engine.stream_events import RoleName
+from natsfleet.shared.process.batches import BATCH_SIZE, for_each_batch
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import rfc3339
 
 RETRY_S: Final = 0.25
 """Delay before retrying a step that failed because of a leader change."""

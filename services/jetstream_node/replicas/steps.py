@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 from msgspec import Struct
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
 
 
 class Step(Enum):

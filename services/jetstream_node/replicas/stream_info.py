@@ -6,23 +6,23 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.info import (
+from natsfleet.jetstream_node.cluster.info import (
     ClusterContext,
     build_cluster_info,
     build_move_info,
     build_single_replica_info,
     format_group_name,
 )
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.schema.config import count_consumer_replicas, encode_config
-from services.jetstream_node.schema.info import Alternate, ClusterInfo, ConsumerInfo, Origins, StreamInfo
-from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.shared.cluster.reply_hashes import find_client_cluster
-from services.shared.engine.operations import GroupStatus, RaftStatus
-from services.shared.engine.queries import ConsumerView, StreamState
-from services.shared.wire.times import ZERO_TIME
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.schema.config import count_consumer_replicas, encode_config
+from natsfleet.jetstream_node.schema.info import Alternate, ClusterInfo, ConsumerInfo, Origins, StreamInfo
+from natsfleet.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.shared.cluster.reply_hashes import find_client_cluster
+from natsfleet.shared.engine.operations import GroupStatus, RaftStatus
+from natsfleet.shared.engine.queries import ConsumerView, StreamState
+from natsfleet.shared.wire.times import ZERO_TIME
 
 EMPTY_STATE: Final = StreamState(
     messages=0, bytes=0, first_seq=0, first_ts=ZERO_TIME, last_seq=0, last_ts=ZERO_TIME, consumer_count=0

@@ -5,14 +5,14 @@ See `docs/design/identity.md#subjects-that-a-client-names` and `docs/design/mess
 
 from __future__ import annotations
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Registry
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.transport.tags import STREAM_SUBJECT_TAG
-from services.shared.engine.messages import Subscription
-from services.shared.wire.internal_subjects import NO_SUBJECTS, stream_subject_queue
-from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.transport.tags import STREAM_SUBJECT_TAG
+from natsfleet.shared.engine.messages import Subscription
+from natsfleet.shared.wire.internal_subjects import NO_SUBJECTS, stream_subject_queue
+from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 
 
 class StreamSubjects:

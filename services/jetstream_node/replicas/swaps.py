@@ -10,14 +10,14 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.replicas.claims import Claims
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.staging import encode_engine_config
-from services.shared.engine import commands
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from natsfleet.jetstream_node.replicas.claims import Claims
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.staging import encode_engine_config
+from natsfleet.shared.engine import commands
 
 SWAP_S: Final = 3.0
 """A stream takes messages again if it has not been replaced after this time. Routers keep a message for longer."""

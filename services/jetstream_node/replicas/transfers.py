@@ -12,15 +12,15 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.claims import Claims
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.operations import META, CompleteTransfer, ConfirmLeadership, TransferLeadership
-from services.shared.process.ticks import wait_for_tick
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.replicas.claims import Claims
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.shared.engine.operations import META, CompleteTransfer, ConfirmLeadership, TransferLeadership
+from natsfleet.shared.process.ticks import wait_for_tick
 
 ACK_GRACE_S: Final = 0.05
 """Without claims, clients get this long to ack the messages that have been delivered."""

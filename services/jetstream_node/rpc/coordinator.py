@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import count_consumer_replicas
-from services.jetstream_node.streams.advisories import Advisory, leader_changed
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.shared.process.batches import for_each_batch
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.config import count_consumer_replicas
+from natsfleet.jetstream_node.streams.advisories import Advisory, leader_changed
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.shared.process.batches import for_each_batch
 
 
 class RpcCoordinator:

@@ -11,20 +11,20 @@ from typing import Any, Final
 import trio
 from msgspec.structs import asdict
 
-from services.jetstream_node.backup.loader import load_batch
-from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
-from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
-from services.jetstream_node.replicas.swaps import Swaps
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
-from services.jetstream_node.schema.errors import ApiError, unavailable
-from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.storage.directory import find_quarantined_copy
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.shared.engine import commands, queries
-from services.shared.engine.operations import (
+from natsfleet.jetstream_node.backup.loader import load_batch
+from natsfleet.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
+from natsfleet.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
+from natsfleet.jetstream_node.replicas.swaps import Swaps
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
+from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
+from natsfleet.jetstream_node.schema.info import StreamInfo
+from natsfleet.jetstream_node.storage.directory import find_quarantined_copy
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.engine.operations import (
     ConfirmLeadership,
     GroupStatus,
     GroupStatuses,
@@ -34,9 +34,9 @@ from services.shared.engine.operations import (
     StreamSizes,
     StreamStates,
 )
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import rfc3339
 
 LIMITS_COMMIT_S: Final = 3.0
 """A consumer waits this long for new `consumer_limits`, so its client still gets an answer within five seconds."""

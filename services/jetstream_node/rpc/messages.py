@@ -10,19 +10,19 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 from msgspec import Raw, Struct, ValidationError, convert, field
 
-from services.jetstream_node.backup.aborted_restores import RestoreNotice
-from services.jetstream_node.backup.consumers import RestoreStep
-from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry, RecordConsumers
-from services.jetstream_node.schema.config import StreamConsumerLimits
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.info import StreamInfo
-from services.shared.engine.commands import LoadResult
-from services.shared.engine.operations import TierUsage
-from services.shared.telemetry.release import STORE_FORMAT_MAX
-from services.shared.wire.go_json.decoding import variant_from_json
-from services.shared.wire.go_json.fields import Inline, JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.backup.aborted_restores import RestoreNotice
+from natsfleet.jetstream_node.backup.consumers import RestoreStep
+from natsfleet.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry, RecordConsumers
+from natsfleet.jetstream_node.schema.config import StreamConsumerLimits
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.schema.info import StreamInfo
+from natsfleet.shared.engine.commands import LoadResult
+from natsfleet.shared.engine.operations import TierUsage
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX
+from natsfleet.shared.wire.go_json.decoding import variant_from_json
+from natsfleet.shared.wire.go_json.fields import Inline, JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 T = TypeVar("T")
 

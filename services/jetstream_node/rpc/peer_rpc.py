@@ -14,12 +14,12 @@ import trio
 from msgspec import Raw
 from msgspec.structs import replace
 
-from services.jetstream_node.backup.aborted_restores import RestoreNotice
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.entries import MetaEntry
-from services.jetstream_node.meta.removal import may_lose_messages
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.rpc.messages import (
+from natsfleet.jetstream_node.backup.aborted_restores import RestoreNotice
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.entries import MetaEntry
+from natsfleet.jetstream_node.meta.removal import may_lose_messages
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.rpc.messages import (
     Commit,
     DiskSpace,
     Erasure,
@@ -33,17 +33,17 @@ from services.jetstream_node.rpc.messages import (
     decode_responses,
     decode_results,
 )
-from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
-from services.jetstream_node.schema.errors import ApiError, unavailable
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.node_file import NodeFile
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.requester import Requester
-from services.shared.engine.operations import META
-from services.shared.wire.go_json.encoding import encode_struct
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
+from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.node_file import NodeFile
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.jetstream_node.transport.requester import Requester
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.wire.go_json.encoding import encode_struct
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 RETRY_S: Final = 1.0
 """Retry interval for a read-only call, which may have been lost in a leader change."""

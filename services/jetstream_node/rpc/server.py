@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 import trio
 from msgspec import Raw
 
-from services.jetstream_node.backup.aborted_restores import RestoreNotice, RestoreWatch
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.rpc.handlers import RpcHandlers
-from services.jetstream_node.rpc.messages import (
+from natsfleet.jetstream_node.backup.aborted_restores import RestoreNotice, RestoreWatch
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.rpc.handlers import RpcHandlers
+from natsfleet.jetstream_node.rpc.messages import (
     DiskSpace,
     Erasure,
     IntactReplicas,
@@ -23,18 +23,18 @@ from services.jetstream_node.rpc.messages import (
     RpcResponse,
     decode_peer_call,
 )
-from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.node_file import NodeFile
-from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.requester import BUSY
-from services.shared.engine.events import Delivery
-from services.shared.engine.operations import META
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.node_file import NodeFile
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.jetstream_node.transport.requester import BUSY
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 T = TypeVar("T")
 

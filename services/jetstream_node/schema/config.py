@@ -8,9 +8,9 @@ from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 from msgspec import Raw, Struct, field
 from msgspec.structs import replace
 
-from services.shared.telemetry.release import COMPATIBLE_RELEASE
-from services.shared.wire.go_json.encoding import encode_struct
-from services.shared.wire.go_json.fields import Always, Choice, Duration, GoType, Int32, Int64, Time, Uint64, Verbatim
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
+from natsfleet.shared.wire.go_json.encoding import encode_struct
+from natsfleet.shared.wire.go_json.fields import Always, Choice, Duration, GoType, Int32, Int64, Time, Uint64, Verbatim
 
 DeliverPolicy: TypeAlias = Literal["all", "last", "new", "by_start_sequence", "by_start_time", "last_per_subject"]
 PriorityPolicy: TypeAlias = Literal["", "overflow", "pinned_client", "prioritized"]

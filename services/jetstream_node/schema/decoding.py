@@ -6,11 +6,11 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamSource
-from services.jetstream_node.schema.errors import invalid_json
-from services.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
-from services.shared.wire.go_json.decoding import decode_request, from_json
-from services.shared.wire.untrusted_json import (
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamSource
+from natsfleet.jetstream_node.schema.errors import invalid_json
+from natsfleet.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
+from natsfleet.shared.wire.go_json.decoding import decode_request, from_json
+from natsfleet.shared.wire.untrusted_json import (
     InvalidJsonError,
     TruncatedJsonError,
     UnexpectedCharacterError,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
 
 _DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec import Raw, Struct
 
-from services.jetstream_node.schema.config import Placement
-from services.shared.engine.queries import DeadLetterBacklog, PriorityGroupState, SequenceInfo, StreamState
-from services.shared.system.jetstream_status import PeerInfo
-from services.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.jetstream_node.schema.config import Placement
+from natsfleet.shared.engine.queries import DeadLetterBacklog, PriorityGroupState, SequenceInfo, StreamState
+from natsfleet.shared.system.jetstream_status import PeerInfo
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
 
 
 class MovePeer(Struct, frozen=True):

@@ -6,9 +6,9 @@ from typing import Final
 
 import msgspec
 
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.schema.errors import invalid_stream
-from services.shared.wire.lines import is_line_text
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.schema.errors import invalid_stream
+from natsfleet.shared.wire.lines import is_line_text
 
 _FREE_TEXT: Final = frozenset(("description", "metadata"))
 """These fields appear only in JSON. Every other field is checked, including one that is added later."""

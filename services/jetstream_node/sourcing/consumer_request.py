@@ -9,15 +9,15 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import ConsumerConfig, StreamSource
-from services.jetstream_node.sourcing.identity import build_identity_header
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.subjects import API_PREFIX
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.copy_requests import build_copy_metadata
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.times import rfc3339
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamSource
+from natsfleet.jetstream_node.sourcing.identity import build_identity_header
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.subjects import API_PREFIX
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.copy_requests import build_copy_metadata
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.times import rfc3339
 
 SECOND_NS: Final = 1_000_000_000
 ACK_WAIT_NS: Final = 22 * 3600 * SECOND_NS

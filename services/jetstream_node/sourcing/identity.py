@@ -18,12 +18,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Stream
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.lines import encode_headers, escape
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.lines import encode_headers, escape
 
 _DIFFERS_FROM: Final = "differs from "
 UNKNOWN: Final = "unknown"

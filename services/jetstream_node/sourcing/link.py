@@ -13,27 +13,27 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import astuple, replace
 
-from services.jetstream_node.schema.config import StreamSource
-from services.jetstream_node.schema.decoding import decode_source
-from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
-from services.jetstream_node.sourcing.consumer_request import DOMAIN_HEARTBEAT_NS, format_opening_subject
-from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, describe_rebuild, mark_mirror
-from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
-from services.jetstream_node.sourcing.presence import Presence
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.source_validation import is_behind_mirror
-from services.jetstream_node.streams.sources import format_label
-from services.jetstream_node.transport.interest import InterestWatches
-from services.shared.engine import commands, queries
-from services.shared.engine.documents import SourceJson
-from services.shared.engine.messages import KIND_BITS, SOURCED, Subscription
-from services.shared.engine.queries import SourceView
-from services.shared.system.harms import HarmCounts
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.go_json.encoding import encode_struct
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.jetstream_node.schema.config import StreamSource
+from natsfleet.jetstream_node.schema.decoding import decode_source
+from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error
+from natsfleet.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
+from natsfleet.jetstream_node.sourcing.consumer_request import DOMAIN_HEARTBEAT_NS, format_opening_subject
+from natsfleet.jetstream_node.sourcing.identity import HistoryChange, describe_difference, describe_rebuild, mark_mirror
+from natsfleet.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
+from natsfleet.jetstream_node.sourcing.presence import Presence
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.source_validation import is_behind_mirror
+from natsfleet.jetstream_node.streams.sources import format_label
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.engine.documents import SourceJson
+from natsfleet.shared.engine.messages import KIND_BITS, SOURCED, Subscription
+from natsfleet.shared.engine.queries import SourceView
+from natsfleet.shared.system.harms import HarmCounts
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.go_json.encoding import encode_struct
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
 
 IN_FLIGHT_MAX: Final = 16
 HOLD_S: Final = 0.05

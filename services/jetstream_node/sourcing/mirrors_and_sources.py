@@ -16,25 +16,25 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import StreamConfig, StreamSource
-from services.jetstream_node.schema.decoding import decode_source
-from services.jetstream_node.schema.errors import as_api_error
-from services.jetstream_node.schema.info import Origins, SourceInfo
-from services.jetstream_node.sourcing.identity import HistoryChange
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
-from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.requester import Requester
-from services.shared.engine import queries
-from services.shared.process.batches import for_each_batch
-from services.shared.system.harms import HarmCounts
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource
+from natsfleet.jetstream_node.schema.decoding import decode_source
+from natsfleet.jetstream_node.schema.errors import as_api_error
+from natsfleet.jetstream_node.schema.info import Origins, SourceInfo
+from natsfleet.jetstream_node.sourcing.identity import HistoryChange
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.jetstream_node.transport.requester import Requester
+from natsfleet.shared.engine import queries
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.system.harms import HarmCounts
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 if TYPE_CHECKING:
-    from services.jetstream_node.sourcing.link import Link
+    from natsfleet.jetstream_node.sourcing.link import Link
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
@@ -53,7 +53,7 @@ class _ConfiguredConsumers:
         self._names: set[str] = set()
 
     def __contains__(self, name: str) -> bool:
-        from services.jetstream_node.sourcing.consumer_request import format_consumer_name  # Lazy import.
+        from natsfleet.jetstream_node.sourcing.consumer_request import format_consumer_name  # Lazy import.
 
         stream = self._account.streams.get(self._stream)
         staged = self._account.replacements.get(self._stream)
@@ -111,8 +111,8 @@ class SourceLinks:
         sources = [] if is_staged(stream.config) else list_sources(stream.config)
         if not sources and not old_links:
             return
-        from services.jetstream_node.sourcing.link import Link, Pacer  # Lazy import.
-        from services.jetstream_node.sourcing.origin_client import OriginClient  # Lazy import.
+        from natsfleet.jetstream_node.sourcing.link import Link, Pacer  # Lazy import.
+        from natsfleet.jetstream_node.sourcing.origin_client import OriginClient  # Lazy import.
 
         pacer = next((old.pacer for old in old_links), None) or Pacer()
         previous = {build_key(old.origin.source): old for old in old_links}
@@ -154,7 +154,7 @@ class SourceLinks:
         sources = [] if is_staged(stream.config) else list_sources(stream.config)
         if not sources:
             return Origins()
-        from services.jetstream_node.sourcing.link import describe_source  # Lazy import.
+        from natsfleet.jetstream_node.sourcing.link import describe_source  # Lazy import.
 
         states: dict[SourceKey, queries.SourceView] = {}
         await for_each_batch(
@@ -214,7 +214,7 @@ def _group_by_label(links: Iterable[Link]) -> dict[str, list[Link]]:
 
 async def _delete_consumer(link: Link, *, configured: _ConfiguredConsumers, log: Logger) -> None:
     """Delete a link's consumer. If the origin is known to keep one, go on for as long as the origin is away."""
-    from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S  # Lazy import.
+    from natsfleet.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S  # Lazy import.
 
     origin = link.origin
     for attempt in itertools.count(1):

@@ -9,26 +9,26 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.consumers.defaults import FLOW_ACK_HEARTBEAT_MAX_NS
-from services.jetstream_node.schema.config import StreamSource
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.consumer_request import (
+from natsfleet.jetstream_node.consumers.defaults import FLOW_ACK_HEARTBEAT_MAX_NS
+from natsfleet.jetstream_node.schema.config import StreamSource
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.consumer_request import (
     SECOND_NS,
     build_consumer_request,
     format_api_prefix,
     format_consumer_name,
     format_opening_subject,
 )
-from services.jetstream_node.sourcing.identity import build_identity_header, mark_mirror
-from services.jetstream_node.sourcing.untrusted import build_setup_error, read_error, read_identity
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.transport.requester import Requester, generate_token
-from services.shared.engine.queries import SourceView
-from services.shared.net.jetstream import JetStreamApi, Reply
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo, Sequence
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.jetstream_node.sourcing.identity import build_identity_header, mark_mirror
+from natsfleet.jetstream_node.sourcing.untrusted import build_setup_error, read_error, read_identity
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.transport.requester import Requester, generate_token
+from natsfleet.shared.engine.queries import SourceView
+from natsfleet.shared.net.jetstream import JetStreamApi, Reply
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo, Sequence
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.transport.interest import InterestWatches
+from natsfleet.jetstream_node.transport.interest import InterestWatches
 
 STARTING_S: Final = 10.0
 """For this long after its return, a site may still be opening or creating its streams."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.identity import parse_identity
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.identity import parse_identity
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
 
 IDENTITY_CHARS_MAX: Final = 64
 """A source adds the identity to the headers of every message."""

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.storage.directory import usable_bytes
+from natsfleet.jetstream_node.storage.directory import usable_bytes
 
 DEFAULT_LIMIT_FRACTION: Final = 0.75
 """Fraction of memory and disk that streams may use if no limit is configured."""

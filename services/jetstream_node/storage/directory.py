@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from services.shared.files.atomic_write import QUARANTINE
-from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
-from services.shared.linux.mounts import Mount
-from services.shared.wire.plurals import counted
+from natsfleet.shared.files.atomic_write import QUARANTINE
+from natsfleet.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
+from natsfleet.shared.linux.mounts import Mount
+from natsfleet.shared.wire.plurals import counted
 
 DIRECTORY: Final = "jetstream"
 STREAMS: Final = "streams"

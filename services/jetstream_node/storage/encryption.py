@@ -14,10 +14,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine.operations import DataKey
-from services.shared.files.atomic_write import CorruptFileError
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.engine.operations import DataKey
+from natsfleet.shared.files.atomic_write import CorruptFileError
+from natsfleet.shared.telemetry.redaction import repr_without
 
 KEY_BYTES: Final = 32
 _AEADS: Final = {"chachapoly": "chacha20-poly1305", "aes": "aes-256-gcm"}

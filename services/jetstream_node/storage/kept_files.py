@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from services.shared.files.atomic_write import CorruptFileError, quarantine_file, read_checksummed, write_checksummed
+from natsfleet.shared.files.atomic_write import CorruptFileError, quarantine_file, read_checksummed, write_checksummed
 
 
 class StoredCopy(NamedTuple):

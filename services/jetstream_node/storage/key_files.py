@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from services.jetstream_node.storage.directory import list_quarantined
-from services.jetstream_node.storage.encryption import (
+from natsfleet.jetstream_node.storage.directory import list_quarantined
+from natsfleet.jetstream_node.storage.encryption import (
     DecryptionError,
     FileKey,
     FileKeys,
@@ -17,14 +17,14 @@ from services.jetstream_node.storage.encryption import (
     unwrap_keys,
     wrap_keys,
 )
-from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
-from services.jetstream_node.storage.meta_store import FILES as META_FILES
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine.operations import SetKeys
-from services.shared.files.atomic_write import CorruptFileError, quarantine_file, write_checksummed
-from services.shared.telemetry.log import Logger
-from services.shared.wire.stored_formats import AUTHENTICATED_FORMAT
+from natsfleet.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
+from natsfleet.jetstream_node.storage.meta_store import FILES as META_FILES
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.engine.operations import SetKeys
+from natsfleet.shared.files.atomic_write import CorruptFileError, quarantine_file, write_checksummed
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.stored_formats import AUTHENTICATED_FORMAT
 
 FILES: Final = ("keys.json", "keys-again.json")
 _REMEDY: Final = (

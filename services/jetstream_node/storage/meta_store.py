@@ -9,19 +9,19 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from services.jetstream_node.meta.entries import Barrier, CreateStream, MetaEntry
-from services.jetstream_node.meta.signals import GroupSignals
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, SnapshotReader
-from services.jetstream_node.schema.errors import ApiError, unavailable
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, is_encrypted
-from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.operations import NodeTime, SetFormat, SetRemoved
-from services.shared.files.atomic_write import CorruptFileError, fsync_directory, quarantine_file
-from services.shared.system.jetstream_status import MetaSnapshot
-from services.shared.telemetry.release import STORE_FORMAT_MAX
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import ZERO_TIME, rfc3339
+from natsfleet.jetstream_node.meta.entries import Barrier, CreateStream, MetaEntry
+from natsfleet.jetstream_node.meta.signals import GroupSignals
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, SnapshotReader
+from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
+from natsfleet.jetstream_node.storage.encryption import DecryptionError, FileKeys, is_encrypted
+from natsfleet.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.shared.engine.operations import NodeTime, SetFormat, SetRemoved
+from natsfleet.shared.files.atomic_write import CorruptFileError, fsync_directory, quarantine_file
+from natsfleet.shared.system.jetstream_status import MetaSnapshot
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import ZERO_TIME, rfc3339
 
 CHECKPOINT_ENTRIES: Final = 256
 """Number of applied entries between checkpoints, or half the number of streams if that is more."""

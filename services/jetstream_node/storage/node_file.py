@@ -13,17 +13,17 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import field
 
-from services.jetstream_node.meta.announcement import derive_node_id
-from services.jetstream_node.meta.bootstrap import LEGACY, UNKNOWN, BootstrapVote
-from services.jetstream_node.meta.entries import LEGACY_NODE_ID
-from services.jetstream_node.storage.directory import STREAMS
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
-from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
-from services.jetstream_node.storage.key_files import FILES as KEY_FILES
-from services.jetstream_node.storage.meta_store import FILES as META_FILES
-from services.jetstream_node.storage.meta_store import list_meta_problems, read_meta_state
-from services.shared.files.atomic_write import CorruptFileError
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.jetstream_node.meta.announcement import derive_node_id
+from natsfleet.jetstream_node.meta.bootstrap import LEGACY, UNKNOWN, BootstrapVote
+from natsfleet.jetstream_node.meta.entries import LEGACY_NODE_ID
+from natsfleet.jetstream_node.storage.directory import STREAMS
+from natsfleet.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from natsfleet.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
+from natsfleet.jetstream_node.storage.key_files import FILES as KEY_FILES
+from natsfleet.jetstream_node.storage.meta_store import FILES as META_FILES
+from natsfleet.jetstream_node.storage.meta_store import list_meta_problems, read_meta_state
+from natsfleet.shared.files.atomic_write import CorruptFileError
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 FILE: Final = "node.json"
 FILES: Final = (FILE, "node-again.json")

@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
-from services.shared.engine.commands import Command
+from natsfleet.shared.engine.commands import Command
 
 T = TypeVar("T")
 U = TypeVar("U")

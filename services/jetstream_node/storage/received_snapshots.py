@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import trio
 
-from services.jetstream_node.meta.state_machine import SnapshotReader
+from natsfleet.jetstream_node.meta.state_machine import SnapshotReader
 
 
 class _Snapshot(NamedTuple):

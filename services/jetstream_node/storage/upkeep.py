@@ -9,10 +9,10 @@ import math
 import os
 from typing import Final
 
-from services.jetstream_node.storage.key_files import KeyRotation
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.storage.key_files import KeyRotation
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.node_file import MANIFEST, NodeFile
+from natsfleet.shared.telemetry.log import Logger
 
 UPKEEP_INTERVAL_S: Final = 0.5
 CHECKPOINT_S_PER_STREAM: Final = 0.02

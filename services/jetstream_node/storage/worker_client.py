@@ -13,25 +13,25 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
 
 import trio
 
-from services.jetstream_node.meta.entries import MetaEntry, decode_entry
-from services.jetstream_node.meta.state_machine import AssignmentChange, Seat, StreamAssignment
-from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.storage.proposal import Proposal
-from services.jetstream_node.streams.staging import encode_engine_config
-from services.jetstream_node.streams.subjects import DeadLetterSubjects
-from services.shared.engine import operations
-from services.shared.engine.commands import Command
-from services.shared.engine.messages import Subscription
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import (
+from natsfleet.jetstream_node.meta.entries import MetaEntry, decode_entry
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, Seat, StreamAssignment
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
+from natsfleet.jetstream_node.storage.proposal import Proposal
+from natsfleet.jetstream_node.streams.staging import encode_engine_config
+from natsfleet.jetstream_node.streams.subjects import DeadLetterSubjects
+from natsfleet.shared.engine import operations
+from natsfleet.shared.engine.commands import Command
+from natsfleet.shared.engine.messages import Subscription
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import (
     MetaStored,
     Operation,
     ProposeMeta,
     StreamSetup,
     TierUsage,
 )
-from services.shared.engine.queries import Query
-from services.shared.engine.stream_events import (
+from natsfleet.shared.engine.queries import Query
+from natsfleet.shared.engine.stream_events import (
     IncidentReported,
     MembershipChanged,
     MetaEntryCommitted,
@@ -47,11 +47,11 @@ from services.shared.engine.stream_events import (
     TransferSettled,
     WalStatusChanged,
 )
-from services.shared.net.replies import PendingRequests
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.net.replies import PendingRequests
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.go_json.encoding import to_json
 
 EVENTS_MAX: Final = 512
 IDLE_POLL_S: Final = 5.0

@@ -13,21 +13,21 @@ from urllib.parse import quote
 
 import msgspec
 
-from services.jetstream_node.backup.consumers import encode_archive_head, encode_saved_consumers
-from services.jetstream_node.schema.config import encode_config
-from services.jetstream_node.storage.encryption import DecryptionError
-from services.jetstream_node.store_command.arguments import KEY_VARIABLE, build_parser
-from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
-from services.shared.backup.archive import END
-from services.shared.config.errors import ConfigError
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.config.syntax.parser import parse
-from services.shared.engine.native import S2Session
-from services.shared.files.directory_lock import DirectoryLockedError
-from services.shared.process.command_line import ProgressBar, print_json
-from services.shared.process.local_nodes import DATA_DIR_VARIABLE
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.plurals import counted
+from natsfleet.jetstream_node.backup.consumers import encode_archive_head, encode_saved_consumers
+from natsfleet.jetstream_node.schema.config import encode_config
+from natsfleet.jetstream_node.storage.encryption import DecryptionError
+from natsfleet.jetstream_node.store_command.arguments import KEY_VARIABLE, build_parser
+from natsfleet.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
+from natsfleet.shared.backup.archive import END
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.config.syntax.parser import parse
+from natsfleet.shared.engine.native import S2Session
+from natsfleet.shared.files.directory_lock import DirectoryLockedError
+from natsfleet.shared.process.command_line import ProgressBar, print_json
+from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.plurals import counted
 
 EXIT_DAMAGED: Final = 1
 EXIT_FAILED: Final = 2

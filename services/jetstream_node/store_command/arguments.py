@@ -6,8 +6,8 @@ import argparse
 from pathlib import Path
 from typing import Final
 
-from services.shared.process.command_line import add_json_option, command_parser, format_epilog
-from services.shared.process.local_nodes import DATA_DIR_VARIABLE
+from natsfleet.shared.process.command_line import add_json_option, command_parser, format_epilog
+from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE
 
 KEY_VARIABLE: Final = "JS_KEY"
 

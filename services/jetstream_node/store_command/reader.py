@@ -12,24 +12,24 @@ from typing import Final, TypeVar, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.entries import decode_entry
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.decoding import decode_stream_config
-from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
-from services.jetstream_node.storage.kept_files import read_copy
-from services.jetstream_node.storage.key_files import FILES as KEY_FILES
-from services.jetstream_node.storage.meta_store import read_meta_state
-from services.jetstream_node.storage.node_file import FILE as NODE_FILE
-from services.jetstream_node.storage.node_file import inspect_node_file
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine import queries
-from services.shared.engine.native import OfflineStore
-from services.shared.engine.operations import ArchiveChunk
-from services.shared.engine.queries import StreamState
-from services.shared.files.atomic_write import CorruptFileError
-from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
+from natsfleet.jetstream_node.meta.entries import decode_entry
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.decoding import decode_stream_config
+from natsfleet.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
+from natsfleet.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
+from natsfleet.jetstream_node.storage.kept_files import read_copy
+from natsfleet.jetstream_node.storage.key_files import FILES as KEY_FILES
+from natsfleet.jetstream_node.storage.meta_store import read_meta_state
+from natsfleet.jetstream_node.storage.node_file import FILE as NODE_FILE
+from natsfleet.jetstream_node.storage.node_file import inspect_node_file
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.native import OfflineStore
+from natsfleet.shared.engine.operations import ArchiveChunk
+from natsfleet.shared.engine.queries import StreamState
+from natsfleet.shared.files.atomic_write import CorruptFileError
+from natsfleet.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
 
 T = TypeVar("T")
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.validation import REPLICAS_MAX
-from services.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import SetLimits, StorageLimits
-from services.shared.subjects.tokens import overlap
-from services.shared.subjects.transform import local_filter
-from services.shared.telemetry.log import About, Logger
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.validation import REPLICAS_MAX
+from natsfleet.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import SetLimits, StorageLimits
+from natsfleet.shared.subjects.tokens import overlap
+from natsfleet.shared.subjects.transform import local_filter
+from natsfleet.shared.telemetry.log import About, Logger
 
 
 def update_accounts(accounts: dict[int, Account], options: Options, numbers: AccountNumbers) -> None:

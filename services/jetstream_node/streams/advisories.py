@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.info import ClusterInfo
-from services.shared.engine.commands import SequenceRange
-from services.shared.engine.stream_events import Notification
-from services.shared.system.jetstream_status import MetaClusterInfo, PeerInfo
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.json_text import encode_json
+from natsfleet.jetstream_node.schema.info import ClusterInfo
+from natsfleet.shared.engine.commands import SequenceRange
+from natsfleet.shared.engine.stream_events import Notification
+from natsfleet.shared.system.jetstream_status import MetaClusterInfo, PeerInfo
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.json_text import encode_json
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
 _TYPE: Final = "io.nats.jetstream"

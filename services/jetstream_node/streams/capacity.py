@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 
 _UNLIMITED: Final = AccountJetStream()
 

@@ -5,10 +5,10 @@ See `docs/design/raft.md#reads` and `docs/design/storage.md#sync-intervals`.
 
 from __future__ import annotations
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import invalid_stream
-from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.wire.jetstream_values import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY, UNSENT_KEY
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import invalid_stream
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.wire.jetstream_values import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY, UNSENT_KEY
 
 
 def forbids_stale_reads(config: StreamConfig) -> bool:

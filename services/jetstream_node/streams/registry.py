@@ -14,12 +14,12 @@ from typing import Final, NamedTuple
 
 from msgspec import Raw, Struct
 
-from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
-from services.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex, find_overlaps
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.subjects.tokens import matches
-from services.shared.telemetry.log import NOTHING, About
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
+from natsfleet.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex, find_overlaps
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.subjects.tokens import matches
+from natsfleet.shared.telemetry.log import NOTHING, About
 
 _HASH_MULTIPLIER: Final = 0x9E37_79B9_7F4A_7C15
 CHECKSUM_MASK: Final = (1 << 64) - 1

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.node import Options
+from natsfleet.shared.cluster.advertised import configured_cluster
+from natsfleet.shared.config.options.node import Options
 
 
 class NodeSettings:

@@ -15,11 +15,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.config import StreamConfig, StreamSource, SubjectTransformConfig
-from services.jetstream_node.streams.sources import list_sources
-from services.jetstream_node.streams.subject_index import find_overlaps
-from services.shared.subjects.tokens import covers, overlap
-from services.shared.subjects.transform import local_filter
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource, SubjectTransformConfig
+from natsfleet.jetstream_node.streams.sources import list_sources
+from natsfleet.jetstream_node.streams.subject_index import find_overlaps
+from natsfleet.shared.subjects.tokens import covers, overlap
+from natsfleet.shared.subjects.transform import local_filter
 
 _FLOWS_MAX: Final = 10_000
 """Bounds the search, with two more for each filter. Streams that source each other in more ways count as a cycle."""

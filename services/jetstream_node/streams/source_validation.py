@@ -7,18 +7,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import StreamConfig, StreamSource, SubjectTransformConfig
-from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.source_cycles import has_cycle
-from services.jetstream_node.streams.sources import canonicalize, format_label, keep_encoding, list_sources
-from services.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
-from services.jetstream_node.streams.subjects import API_PREFIX, SUBJECT_BYTES_MAX, is_too_long
-from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
-from services.shared.subjects.transform import find_transform_error
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import is_valid_name
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource, SubjectTransformConfig
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_stream
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.source_cycles import has_cycle
+from natsfleet.jetstream_node.streams.sources import canonicalize, format_label, keep_encoding, list_sources
+from natsfleet.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
+from natsfleet.jetstream_node.streams.subjects import API_PREFIX, SUBJECT_BYTES_MAX, is_too_long
+from natsfleet.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
+from natsfleet.shared.subjects.transform import find_transform_error
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import is_valid_name
+from natsfleet.shared.wire.quote import quote
 
 _FORBIDDEN_IN_MIRRORS: Final = (
     ("first_seq", ErrorCode.MIRROR_WITH_FIRST_SEQ),

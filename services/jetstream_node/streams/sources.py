@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import StreamConfig, StreamSource
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.json_text import encode_json
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.json_text import encode_json
 
 
 class SourceKey(NamedTuple):

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.decoding import decode_stream_config
-from services.shared.backup.plans import name_replacement
-from services.shared.engine.documents import StreamConfigJson
-from services.shared.wire.go_json.encoding import encode_struct
-from services.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.decoding import decode_stream_config
+from natsfleet.shared.backup.plans import name_replacement
+from natsfleet.shared.engine.documents import StreamConfigJson
+from natsfleet.shared.wire.go_json.encoding import encode_struct
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 
 
 def is_staged(config: StreamConfig) -> bool:

@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.errors import invalid_stream
-from services.shared.subjects import overlap
-from services.shared.subjects.overlap import Overlap, Pair, TooComplexError
+from natsfleet.jetstream_node.schema.errors import invalid_stream
+from natsfleet.shared.subjects import overlap
+from natsfleet.shared.subjects.overlap import Overlap, Pair, TooComplexError
 
 TOKENS_MAX: Final = 8
 """A longer subject counts as these tokens followed by `>`."""

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.messages import ACK, DEAD_LETTER, FLOW, KIND_BITS, PUBLISH, PULL, Subscription
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.internal_subjects import ClusterSubjects
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.engine.messages import ACK, DEAD_LETTER, FLOW, KIND_BITS, PUBLISH, PULL, Subscription
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.internal_subjects import ClusterSubjects
 
 _ACCOUNT_HASH_CHARS: Final = 32
 """The hash separates accounts, so it must be too long for a collision."""

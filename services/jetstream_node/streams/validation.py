@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import (
+from natsfleet.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
@@ -16,27 +16,27 @@ from services.jetstream_node.schema.config import (
     metadata_size,
     with_api_level,
 )
-from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.schema.text_fields import check_text_fields
-from services.jetstream_node.streams.guarantees import check_guarantees
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.streams.source_validation import (
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_stream
+from natsfleet.jetstream_node.schema.text_fields import check_text_fields
+from natsfleet.jetstream_node.streams.guarantees import check_guarantees
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.streams.source_validation import (
     check_mirror_update,
     check_sources,
     encode_sources,
     resolve_origins,
 )
-from services.jetstream_node.streams.staging import add_marker, is_staged, remove_marker
-from services.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
-from services.jetstream_node.streams.subjects import SUBJECT_BYTES_MAX, is_too_long
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.subjects.tokens import covers, is_valid_subject, overlap
-from services.shared.subjects.transform import find_transform_error, local_filter
-from services.shared.wire.go_json.decoding import from_json
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key, is_valid_name
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.jetstream_node.streams.staging import add_marker, is_staged, remove_marker
+from natsfleet.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
+from natsfleet.jetstream_node.streams.subjects import SUBJECT_BYTES_MAX, is_too_long
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.subjects.tokens import covers, is_valid_subject, overlap
+from natsfleet.shared.subjects.transform import find_transform_error, local_filter
+from natsfleet.shared.wire.go_json.decoding import from_json
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key, is_valid_name
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 REPLICAS_MAX: Final = 5
 MARKER_CHARS_MAX: Final = 1024

@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.messages import CONTROL_PLANE_WATCH, RESPONDER_WATCH
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.shared.engine.messages import CONTROL_PLANE_WATCH, RESPONDER_WATCH
 
 _BRIEF_WAIT_S: Final = 0.05
 

@@ -8,12 +8,12 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
-from services.shared.engine.messages import Message
-from services.shared.engine.native import ForwardingEngine
-from services.shared.wire.internal_subjects import ClusterSubjects
-from services.shared.wire.times import rfc3339
+from natsfleet.jetstream_node.streams.advisories import Advisory
+from natsfleet.jetstream_node.transport.requester import NUID_CHARS, generate_token
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.wire.internal_subjects import ClusterSubjects
+from natsfleet.shared.wire.times import rfc3339
 
 
 class WakeupBatcher(trio.abc.Instrument):

@@ -12,20 +12,20 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import replace
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.events import ConnectionClosed
-from services.shared.engine.handover import TimeoutOverrides
-from services.shared.engine.native import ForwardingEngine, TlsError
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.raft_handover import RAFT_ROLE, PassedConnection, RaftPeer, receive_connection
-from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
-from services.shared.role_link.dialer import REDIAL_S, LinkDialer
-from services.shared.role_link.info import link_handover
-from services.shared.system.reports import RaftConnection
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.lines import encode_operation
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.engine.events import ConnectionClosed
+from natsfleet.shared.engine.handover import TimeoutOverrides
+from natsfleet.shared.engine.native import ForwardingEngine, TlsError
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.net.raft_handover import RAFT_ROLE, PassedConnection, RaftPeer, receive_connection
+from natsfleet.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
+from natsfleet.shared.role_link.dialer import REDIAL_S, LinkDialer
+from natsfleet.shared.role_link.info import link_handover
+from natsfleet.shared.system.reports import RaftConnection
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.lines import encode_operation
 
 PING_INTERVAL_NS: Final = 1_000_000_000
 PINGS_MAX: Final = 2

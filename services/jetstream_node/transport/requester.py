@@ -10,13 +10,13 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.transport.tags import RESPONSE_TAG
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message, Subscription
-from services.shared.net import requester
-from services.shared.net.replies import collect
-from services.shared.wire.base62 import to_base62
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.transport.tags import RESPONSE_TAG
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message, Subscription
+from natsfleet.shared.net import requester
+from natsfleet.shared.net.replies import collect
+from natsfleet.shared.wire.base62 import to_base62
 
 _INBOX_PREFIX: Final = "$JSC.R."
 _TOKEN_CHARS: Final = 8

@@ -7,14 +7,14 @@ from collections.abc import Callable
 
 import trio
 
-from services.jetstream_node.meta.extension import Stance
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.role_plan import Identity, RolePlan
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.role_link.info import FIRST_LINK_CID, JetStreamInfo, RouterInfo, info_line, link_handover
-from services.shared.role_link.trio_dialer import dial_router
-from services.shared.telemetry.log import Logger
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.jetstream_node.meta.extension import Stance
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.role_plan import Identity, RolePlan
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.role_link.info import FIRST_LINK_CID, JetStreamInfo, RouterInfo, info_line, link_handover
+from natsfleet.shared.role_link.trio_dialer import dial_router
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 
 class RouterLink:

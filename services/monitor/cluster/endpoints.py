@@ -6,12 +6,12 @@ from typing import Final
 
 from starlette.requests import Request
 
-from services.monitor.cluster.quorum import compute_quorums
-from services.monitor.cluster.safe_stop import SafeToStopResult, check_safe_to_stop
-from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerQueryClient
-from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report, resolve_account
-from services.monitor.web.responses import HttpResponse, render_error, render_report
-from services.shared.problems.stall import explain_stall
+from natsfleet.monitor.cluster.quorum import compute_quorums
+from natsfleet.monitor.cluster.safe_stop import SafeToStopResult, check_safe_to_stop
+from natsfleet.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerQueryClient
+from natsfleet.monitor.system.reports import fetch_jetstream_reports, fetch_router_report, resolve_account
+from natsfleet.monitor.web.responses import HttpResponse, render_error, render_report
+from natsfleet.shared.problems.stall import explain_stall
 
 EXPLAINED_MAX: Final = 10
 """Maximum number of groups or consumers described in `sentence`. The accompanying list is complete."""

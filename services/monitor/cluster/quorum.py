@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from services.shared.system.jetstream_status import CatchUp
-from services.shared.system.reports import Group, JetStreamReport, Replica
+from natsfleet.shared.system.jetstream_status import CatchUp
+from natsfleet.shared.system.reports import Group, JetStreamReport, Replica
 
 UNREACHABLE: Final = "the node is unreachable"
 ELECTION_S: Final = 10

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
-from services.shared.system.reports import JetStreamReport
+from natsfleet.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from natsfleet.shared.system.reports import JetStreamReport
 
 
 class AtRiskGroup(msgspec.Struct, frozen=True):

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import Response
 
-from services.monitor.console.access.gate import Gate
-from services.monitor.console.access.page_rights import find_missing_permission
-from services.monitor.console.login.endpoints import LoginEndpoints, render_json
-from services.monitor.console.pages import (
+from natsfleet.monitor.console.access.gate import Gate
+from natsfleet.monitor.console.access.page_rights import find_missing_permission
+from natsfleet.monitor.console.login.endpoints import LoginEndpoints, render_json
+from natsfleet.monitor.console.pages import (
     accounts,
     connections,
     drain,
@@ -28,16 +28,16 @@ from services.monitor.console.pages import (
     streams,
     subjects,
 )
-from services.monitor.console.pages.accounts import AccountNames
-from services.monitor.console.pages.context import Context, NotFoundError, Parameters
-from services.monitor.console.pages.layout import Facts, Page, Tone
-from services.monitor.console.trends.recorder import Recorder
-from services.monitor.problems.watcher import ProblemWatcher, Result
-from services.monitor.system.client import ServerQueryClient
-from services.monitor.system.history import History
-from services.monitor.web.responses import HttpResponse
-from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import Logger
+from natsfleet.monitor.console.pages.accounts import AccountNames
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, Parameters
+from natsfleet.monitor.console.pages.layout import Facts, Page, Tone
+from natsfleet.monitor.console.trends.recorder import Recorder
+from natsfleet.monitor.problems.watcher import ProblemWatcher, Result
+from natsfleet.monitor.system.client import ServerQueryClient
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.web.responses import HttpResponse
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.telemetry.log import Logger
 
 PAGES: Final[Mapping[str, Callable[[Context], Awaitable[Page]]]] = {
     build.__name__: build

@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl
 
 from msgspec import Struct
 
-from services.shared.client.redrive.letters import StoredMessage
+from natsfleet.shared.client.redrive.letters import StoredMessage
 
 PUBLISHER_HEADER: Final = "Natsfleet-Publisher"
 STAMP_CHARS_MAX: Final = 16_384

@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from services.shared.client.errors import CommandError
-from services.shared.config.errors import ParseError
-from services.shared.config.units import HOUR, INT64_MAX, MILLISECOND, MINUTE, SECOND, parse_integer
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.config.units import HOUR, INT64_MAX, MILLISECOND, MINUTE, SECOND, parse_integer
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 _NUMBER: Final = r"([0-9]{1,20}(?:\.[0-9]{1,20})?)"
 _SIZE_TEXT: Final = re.compile(rf"{_NUMBER}\s*(?:b|bytes?|([kmgt](?:i|b|ib)?))?", re.IGNORECASE)

@@ -18,17 +18,17 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 from starlette.requests import Request
 
-from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
-from services.monitor.problems.observation import Observation, Server
-from services.monitor.problems.watcher import FRESH_S, ProblemWatcher
-from services.monitor.system.client import ACCOUNT_STATISTICS, WRONG_SHAPE, ServerQueryClient, ServerRef, ServerReply
-from services.monitor.system.jsz import HostedStream, Jsz
-from services.monitor.system.reports import fetch, fetch_each, fetch_jetstream_reports, fetch_or_error
-from services.monitor.system.views import Accstatz, Connz, Healthz, Varz, Volume, group_by_account
-from services.monitor.web.responses import HttpResponse
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.problems.harm_checks import NodeReports
-from services.shared.system.reports import JetStreamReport, StreamName
+from natsfleet.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from natsfleet.monitor.problems.observation import Observation, Server
+from natsfleet.monitor.problems.watcher import FRESH_S, ProblemWatcher
+from natsfleet.monitor.system.client import ACCOUNT_STATISTICS, WRONG_SHAPE, ServerQueryClient, ServerRef, ServerReply
+from natsfleet.monitor.system.jsz import HostedStream, Jsz
+from natsfleet.monitor.system.reports import fetch, fetch_each, fetch_jetstream_reports, fetch_or_error
+from natsfleet.monitor.system.views import Accstatz, Connz, Healthz, Varz, Volume, group_by_account
+from natsfleet.monitor.web.responses import HttpResponse
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.problems.harm_checks import NodeReports
+from natsfleet.shared.system.reports import JetStreamReport, StreamName
 
 ROWS_MAX: Final = 200
 """The limit for groups, for streams and for sources."""

@@ -7,9 +7,9 @@ from typing import Final
 
 from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 
-from services.monitor.metrics.exposition import Row, counter, gauge
-from services.monitor.metrics.object_limit import ObjectLimit
-from services.shared.system.reports import (
+from natsfleet.monitor.metrics.exposition import Row, counter, gauge
+from natsfleet.monitor.metrics.object_limit import ObjectLimit
+from natsfleet.shared.system.reports import (
     AccountBackup,
     Disk,
     Group,

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import msgspec
 from starlette.requests import Request
 
-from services.monitor.metrics.times import InvalidTimeError
-from services.monitor.system.client import (
+from natsfleet.monitor.metrics.times import InvalidTimeError
+from natsfleet.monitor.system.client import (
     ALL_SERVERS,
     LOCAL_TIMEOUT_S,
     NOT_FOUND,
@@ -23,12 +23,12 @@ from services.monitor.system.client import (
     ServerQueryClient,
     ServerReply,
 )
-from services.monitor.system.views import Accountz
-from services.monitor.web.endpoints import HTTP_REQUESTS
-from services.monitor.web.responses import HttpResponse, render_error
+from natsfleet.monitor.system.views import Accountz
+from natsfleet.monitor.web.endpoints import HTTP_REQUESTS
+from natsfleet.monitor.web.responses import HttpResponse, render_error
 
 if TYPE_CHECKING:
-    from services.shared.linux.usage import RoleUsage
+    from natsfleet.shared.linux.usage import RoleUsage
 
 NATIVE_VIEWS: Final = (
     "varz",
@@ -124,8 +124,8 @@ class MetricsEndpoint:
 
     async def _render_native_metrics(self, server: str, *, use_openmetrics: bool) -> HttpResponse:
         pages = await self._fetch_views(NATIVE_VIEWS, server, self._options)
-        from services.monitor.metrics import exposition, native
-        from services.monitor.metrics.views import NativeViews
+        from natsfleet.monitor.metrics import exposition, native
+        from natsfleet.monitor.metrics.views import NativeViews
 
         is_local = server in ("", self._servers.local.name, self._servers.local.id)
         processes, errors = (self._processes(), {"monitor": self._internal_errors}) if is_local else ((), {})
@@ -134,8 +134,8 @@ class MetricsEndpoint:
 
     async def _render_exporter_metrics(self, server: str, prefix: str) -> HttpResponse:
         pages = await self._fetch_views(EXPORTER_VIEWS, server, self._exporter_options)
-        from services.monitor.metrics import exporter, exposition
-        from services.monitor.metrics.views import ExporterViews
+        from natsfleet.monitor.metrics import exporter, exposition
+        from natsfleet.monitor.metrics.views import ExporterViews
 
         views = msgspec.convert(pages | {"flattened": {name: pages[name] for name in FLATTENED_VIEWS}}, ExporterViews)
         accounts = []

@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
-from services.monitor.metrics.exposition import Row, gauge
-from services.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
-from services.monitor.metrics.views import ExporterViews
-from services.monitor.system.jsz import Jsz
-from services.monitor.system.views import (
+from natsfleet.monitor.metrics.exporter_streams import ExporterStreamMetrics
+from natsfleet.monitor.metrics.exposition import Row, gauge
+from natsfleet.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from natsfleet.monitor.metrics.views import ExporterViews
+from natsfleet.monitor.system.jsz import Jsz
+from natsfleet.monitor.system.views import (
     AccountDetail,
     Accstatz,
     Connection,

@@ -10,10 +10,10 @@ from typing import Final
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import Row, gauge
-from services.monitor.metrics.times import parse_timestamp_s
-from services.monitor.system.jsz import AccountUsage, Cluster, HostedConsumer, HostedStream, Jsz
-from services.shared.system.jetstream_status import Source
+from natsfleet.monitor.metrics.exposition import Row, gauge
+from natsfleet.monitor.metrics.times import parse_timestamp_s
+from natsfleet.monitor.system.jsz import AccountUsage, Cluster, HostedConsumer, HostedStream, Jsz
+from natsfleet.shared.system.jetstream_status import Source
 
 Labels = dict[str, str]
 

@@ -12,19 +12,19 @@ from typing import Final, NamedTuple
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.cluster import collect_replication_metrics, collect_router_metrics
-from services.monitor.metrics.exposition import Row, counter, gauge
-from services.monitor.metrics.object_limit import CountedKind, ObjectLimit
-from services.monitor.metrics.problems import collect_problem_metrics
-from services.monitor.metrics.streams import collect_stream_metrics
-from services.monitor.metrics.times import parse_rtt_s, parse_timestamp_s
-from services.monitor.metrics.views import NativeViews
-from services.monitor.system.views import Listener, Peer, Varz
-from services.shared.config.options.node import METRICS_OBJECTS_MAX
-from services.shared.linux.usage import RoleUsage
-from services.shared.problems.harm_checks import NodeReports, check_nodes
-from services.shared.system.reports import Process
-from services.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.monitor.metrics.cluster import collect_replication_metrics, collect_router_metrics
+from natsfleet.monitor.metrics.exposition import Row, counter, gauge
+from natsfleet.monitor.metrics.object_limit import CountedKind, ObjectLimit
+from natsfleet.monitor.metrics.problems import collect_problem_metrics
+from natsfleet.monitor.metrics.streams import collect_stream_metrics
+from natsfleet.monitor.metrics.times import parse_rtt_s, parse_timestamp_s
+from natsfleet.monitor.metrics.views import NativeViews
+from natsfleet.monitor.system.views import Listener, Peer, Varz
+from natsfleet.shared.config.options.node import METRICS_OBJECTS_MAX
+from natsfleet.shared.linux.usage import RoleUsage
+from natsfleet.shared.problems.harm_checks import NodeReports, check_nodes
+from natsfleet.shared.system.reports import Process
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
 
 _KINDS: Final = {"clients": "client", "routes": "route", "gateways": "gateway", "leafs": "leafnode"}
 _TRAFFIC: Final = (
@@ -62,7 +62,7 @@ def collect_metrics(
         metrics += collect_router_metrics(router, limit, now_s)
         internal_errors = {**router.internal_errors, **internal_errors}
     if router and router.has_sites:
-        from services.monitor.metrics.sites import collect_site_metrics  # Lazy import: only a hub needs it.
+        from natsfleet.monitor.metrics.sites import collect_site_metrics  # Lazy import: only a hub needs it.
 
         metrics += collect_site_metrics(router, limit, now_s)
     if jetstream:

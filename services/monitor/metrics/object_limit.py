@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar, get_args
 
-from services.shared.problems.kinds import Problem
+from natsfleet.shared.problems.kinds import Problem
 
 T = TypeVar("T")
 

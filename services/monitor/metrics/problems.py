@@ -6,12 +6,12 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import Row, counter, gauge
-from services.monitor.metrics.object_limit import ObjectLimit
-from services.shared.problems.harm_checks import NodeReports
-from services.shared.problems.kinds import Problem
-from services.shared.system.harms import merge_harms
-from services.shared.system.reports import ConsumerWait, StreamName
+from natsfleet.monitor.metrics.exposition import Row, counter, gauge
+from natsfleet.monitor.metrics.object_limit import ObjectLimit
+from natsfleet.shared.problems.harm_checks import NodeReports
+from natsfleet.shared.problems.kinds import Problem
+from natsfleet.shared.system.harms import merge_harms
+from natsfleet.shared.system.reports import ConsumerWait, StreamName
 
 
 def _without_empty(**labels: str) -> Mapping[str, str]:

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import gauge
-from services.monitor.metrics.object_limit import ObjectLimit
-from services.shared.problems.site_checks import (
+from natsfleet.monitor.metrics.exposition import gauge
+from natsfleet.monitor.metrics.object_limit import ObjectLimit
+from natsfleet.shared.problems.site_checks import (
     AgedBacklog,
     Trouble,
     age_backlogs,
@@ -17,7 +17,7 @@ from services.shared.problems.site_checks import (
     merge_sites,
     rate_site,
 )
-from services.shared.system.reports import EdgeSite, RouterReport, SiteStatus
+from natsfleet.shared.system.reports import EdgeSite, RouterReport, SiteStatus
 
 
 class _Row(NamedTuple):

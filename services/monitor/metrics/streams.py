@@ -12,11 +12,11 @@ from typing import Final, TypeAlias
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import counter, gauge
-from services.monitor.metrics.object_limit import ObjectLimit
-from services.monitor.metrics.views import NativeViews
-from services.monitor.system.jsz import AccountUsage, HostedConsumer, HostedStream, Jsz
-from services.shared.system.jetstream_status import Source
+from natsfleet.monitor.metrics.exposition import counter, gauge
+from natsfleet.monitor.metrics.object_limit import ObjectLimit
+from natsfleet.monitor.metrics.views import NativeViews
+from natsfleet.monitor.system.jsz import AccountUsage, HostedConsumer, HostedStream, Jsz
+from natsfleet.shared.system.jetstream_status import Source
 
 Labels: TypeAlias = dict[str, str]
 LabelledStream: TypeAlias = tuple[Labels, HostedStream]

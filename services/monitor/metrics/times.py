@@ -6,7 +6,7 @@ import re
 from datetime import datetime
 from typing import Final
 
-from services.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
 
 _UPTIME_TEXT: Final = re.compile(r"(?:(\d{1,9})y)?(?:(\d{1,9})d)?(?:(\d{1,9})h)?(?:(\d{1,9})m)?(\d{1,9})s")
 _UNITS_S: Final = (365 * 86_400, 86_400, 3_600, 60, 1)

@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec import Struct
 
-from services.monitor.system.jsz import Jsz
-from services.monitor.system.views import Accountz, Accstatz, Connz, Expvarz, Gatewayz, Healthz, Leafz, Routez, Varz
-from services.shared.system.reports import JetStreamReport, RouterReport
+from natsfleet.monitor.system.jsz import Jsz
+from natsfleet.monitor.system.views import Accountz, Accstatz, Connz, Expvarz, Gatewayz, Healthz, Leafz, Routez, Varz
+from natsfleet.shared.system.reports import JetStreamReport, RouterReport
 
 
 class _Views(Struct, frozen=True, kw_only=True):

@@ -7,14 +7,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.monitor.cluster.quorum import UNREACHABLE, GroupQuorum
-from services.monitor.problems.observation import Observation
-from services.shared.problems.formatting import format_duration
-from services.shared.problems.harm_checks import NodeReports, check_nodes
-from services.shared.problems.kinds import KINDS, Problem, build_problem
-from services.shared.problems.node_checks import check_credentials, check_jetstream, check_router, format_title
-from services.shared.system.reports import DEPARTURE_S, EdgeSite, RouterReport, StreamName
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.monitor.cluster.quorum import UNREACHABLE, GroupQuorum
+from natsfleet.monitor.problems.observation import Observation
+from natsfleet.shared.problems.formatting import format_duration
+from natsfleet.shared.problems.harm_checks import NodeReports, check_nodes
+from natsfleet.shared.problems.kinds import KINDS, Problem, build_problem
+from natsfleet.shared.problems.node_checks import check_credentials, check_jetstream, check_router, format_title
+from natsfleet.shared.system.reports import DEPARTURE_S, EdgeSite, RouterReport, StreamName
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 FORECAST_BASIS_S: Final = 15 * 60
 """A forecast needs this much history."""

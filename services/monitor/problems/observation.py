@@ -6,10 +6,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.monitor.cluster.quorum import GroupQuorum
-from services.monitor.system.client import ServerRef, ServerReply
-from services.monitor.system.views import Leafnode, Statistics
-from services.shared.system.reports import JetStreamReport, RouterReport
+from natsfleet.monitor.cluster.quorum import GroupQuorum
+from natsfleet.monitor.system.client import ServerRef, ServerReply
+from natsfleet.monitor.system.views import Leafnode, Statistics
+from natsfleet.shared.system.reports import JetStreamReport, RouterReport
 
 HEARTBEAT_LATE_S: Final = 13
 RESTART_GRACE_S: Final = 60

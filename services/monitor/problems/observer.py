@@ -9,14 +9,14 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
-from services.monitor.problems.checks import FORECAST_BASIS_S
-from services.monitor.problems.observation import Observation, Server
-from services.monitor.problems.replies import SharedRequests
-from services.monitor.system.client import UNAVAILABLE, KnownServers, ServerQueryClient, ServerRef, ServerReply
-from services.monitor.system.history import History
-from services.monitor.system.views import Leafz, Statistics
-from services.shared.system.reports import JetStreamReport, RouterReport
+from natsfleet.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from natsfleet.monitor.problems.checks import FORECAST_BASIS_S
+from natsfleet.monitor.problems.observation import Observation, Server
+from natsfleet.monitor.problems.replies import SharedRequests
+from natsfleet.monitor.system.client import UNAVAILABLE, KnownServers, ServerQueryClient, ServerRef, ServerReply
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.system.views import Leafz, Statistics
+from natsfleet.shared.system.reports import JetStreamReport, RouterReport
 
 T = TypeVar("T")
 

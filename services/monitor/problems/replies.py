@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from services.monitor.system.client import ServerQueryClient, ServerRef, ServerReply
-from services.monitor.system.reports import fetch_or_error
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef, ServerReply
+from natsfleet.monitor.system.reports import fetch_or_error
 
 T = TypeVar("T")
 

@@ -9,15 +9,15 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 from starlette.requests import Request
 
-from services.monitor.problems.checks import find_problems
-from services.monitor.problems.observation import Observation
-from services.monitor.problems.observer import Observer
-from services.monitor.problems.replies import USABLE_S, SharedRequests
-from services.monitor.system.client import ServerQueryClient
-from services.monitor.system.history import History
-from services.monitor.web.responses import HttpResponse, render_error, render_report
-from services.shared.problems.kinds import Problem, ProblemList, first_of_each_kind
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.monitor.problems.checks import find_problems
+from natsfleet.monitor.problems.observation import Observation
+from natsfleet.monitor.problems.observer import Observer
+from natsfleet.monitor.problems.replies import USABLE_S, SharedRequests
+from natsfleet.monitor.system.client import ServerQueryClient
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.web.responses import HttpResponse, render_error, render_report
+from natsfleet.shared.problems.kinds import Problem, ProblemList, first_of_each_kind
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 FRESH_S: Final = 1.0
 DEADLINE_S: Final = 5.0

@@ -14,13 +14,13 @@ from typing import Any, Final, Protocol, TypeVar
 from msgspec import UNSET, Struct, ValidationError, convert
 from msgspec.structs import replace
 
-from services.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler, repeat_once
-from services.monitor.system.raw_json import join_object, split_object
-from services.monitor.system.views import ERROR_STATUSES
-from services.shared.process.role_plan import Identity
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.system.jetstream_status import STREAM_ENDPOINTS
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json, parse_json
+from natsfleet.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler, repeat_once
+from natsfleet.monitor.system.raw_json import join_object, split_object
+from natsfleet.monitor.system.views import ERROR_STATUSES
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.system.jetstream_status import STREAM_ENDPOINTS
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json, parse_json
 
 ALL_SERVERS: Final = "*"
 """The `server` value that selects every server."""

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.monitor.system.series import HISTORY_S, Series
-from services.monitor.system.views import Statistics
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.monitor.system.series import HISTORY_S, Series
+from natsfleet.monitor.system.views import Statistics
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 SERVERS_MAX: Final = 128
 """A server takes 29 KB."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.shared.system.jetstream_status import Source
+from natsfleet.shared.system.jetstream_status import Source
 
 
 class Cluster(Struct, frozen=True):

@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 from socket import socket
 from typing import Final
 
-from services.shared.net.requester import Requester
-from services.shared.wire.client_protocol import Delivered, Message, ServerParser, encode_publish
+from natsfleet.shared.net.requester import Requester
+from natsfleet.shared.wire.client_protocol import Delivered, Message, ServerParser, encode_publish
 
 LINE_BYTES_MAX: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 512 * 1024 * 1024

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
 
 
 def split_object(text: bytes) -> dict[str, bytes]:

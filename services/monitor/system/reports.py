@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
-from services.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef, ServerReply
-from services.monitor.system.views import Accstatz, Statistics
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.system.reports import JetStreamReport, RouterReport
+from natsfleet.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef, ServerReply
+from natsfleet.monitor.system.views import Accstatz, Statistics
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.system.reports import JetStreamReport, RouterReport
 
 T = TypeVar("T")
 

@@ -7,11 +7,11 @@ import time
 from contextlib import suppress
 from socket import socket
 
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.history import History
-from services.monitor.system.link import Link, LinkLostError
-from services.shared.role_link.dialer import REDIAL_S, LinkDialer
-from services.shared.system.events import STATSZ_WILDCARD
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.system.link import Link, LinkLostError
+from natsfleet.shared.role_link.dialer import REDIAL_S, LinkDialer
+from natsfleet.shared.system.events import STATSZ_WILDCARD
 
 
 class RouterConnection:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.system.reports import Rates
+from natsfleet.shared.system.reports import Rates
 
 ERROR_STATUSES: Final = range(400, 600)
 

@@ -9,9 +9,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.monitor.system.client import ACCOUNT_STATISTICS
-from services.monitor.web import query
-from services.monitor.web.responses import PageFormat
+from natsfleet.monitor.system.client import ACCOUNT_STATISTICS
+from natsfleet.monitor.web import query
+from natsfleet.monitor.web.responses import PageFormat
 
 
 class Endpoint(Struct, frozen=True):

@@ -16,10 +16,10 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from services.monitor.system.client import BAD_GATEWAY, Link, ServerRef, ServerReply, parse_reply
-from services.monitor.system.link import LinkLostError, LinkTimeoutError
-from services.monitor.system.views import Expvarz, Profilez
-from services.monitor.web.query import QueryError, parse_int
+from natsfleet.monitor.system.client import BAD_GATEWAY, Link, ServerRef, ServerReply, parse_reply
+from natsfleet.monitor.system.link import LinkLostError, LinkTimeoutError
+from natsfleet.monitor.system.views import Expvarz, Profilez
+from natsfleet.monitor.web.query import QueryError, parse_int
 
 DEFAULT_CPU_SECONDS: Final = 30
 """CPU profile duration if the `seconds` parameter is missing or invalid."""

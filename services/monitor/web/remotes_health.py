@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from services.monitor.system.client import UNAVAILABLE, ServerQueryClient, ServerReply
-from services.monitor.system.reports import fetch_router_report
-from services.monitor.web.query import parse_bool
-from services.shared.system.healthz import Fault, HealthError, HealthzOptions, build_healthz
-from services.shared.wire.json_text import encode_json
+from natsfleet.monitor.system.client import UNAVAILABLE, ServerQueryClient, ServerReply
+from natsfleet.monitor.system.reports import fetch_router_report
+from natsfleet.monitor.web.query import parse_bool
+from natsfleet.shared.system.healthz import Fault, HealthError, HealthzOptions, build_healthz
+from natsfleet.shared.wire.json_text import encode_json
 
 PARAMETER: Final = "leaf-remotes-connected"
 

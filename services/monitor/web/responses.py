@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct, field
 
-from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerReply
-from services.monitor.system.raw_json import indent_json, join_object
-from services.monitor.system.views import Healthz, Profilez
-from services.shared.wire.json_text import encode_json
+from natsfleet.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerReply
+from natsfleet.monitor.system.raw_json import indent_json, join_object
+from natsfleet.monitor.system.views import Healthz, Profilez
+from natsfleet.shared.wire.json_text import encode_json
 
 _CALLBACK: Final = re.compile(r"[A-Za-z_$][\w$.\[\]]{0,127}", re.ASCII)
 """Matches a safe JSONP callback: a function name and no other script."""

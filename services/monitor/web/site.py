@@ -14,12 +14,12 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from services.monitor.system.client import ALL_SERVERS, NOT_FOUND, NoSuchServerError, ServerQueryClient
-from services.monitor.system.reports import AmbiguousAccountError
-from services.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpoint, clean_path, normalize_base_path
-from services.monitor.web.query import QueryError
-from services.monitor.web.remotes_health import check_remotes
-from services.monitor.web.responses import (
+from natsfleet.monitor.system.client import ALL_SERVERS, NOT_FOUND, NoSuchServerError, ServerQueryClient
+from natsfleet.monitor.system.reports import AmbiguousAccountError
+from natsfleet.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpoint, clean_path, normalize_base_path
+from natsfleet.monitor.web.query import QueryError
+from natsfleet.monitor.web.remotes_health import check_remotes
+from natsfleet.monitor.web.responses import (
     PAGE_TYPES,
     HttpResponse,
     PageFormat,
@@ -28,7 +28,7 @@ from services.monitor.web.responses import (
     render_replies,
     render_reply,
 )
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 _LINKS: Final = (
     ("ui", "Console"),

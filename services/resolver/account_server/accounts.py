@@ -6,12 +6,12 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
-from services.resolver.claims_handler import ClaimsHandler
-from services.resolver.link import RouterLink
-from services.resolver.loader import AccountLoader
-from services.resolver.store import ClaimsStore
-from services.shared.identity.errors import SUPERSEDED
-from services.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.resolver.claims_handler import ClaimsHandler
+from natsfleet.resolver.link import RouterLink
+from natsfleet.resolver.loader import AccountLoader
+from natsfleet.resolver.store import ClaimsStore
+from natsfleet.shared.identity.errors import SUPERSEDED
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
 
 LOOKUPS_MAX: Final = 64
 """Limit on concurrent lookups on other servers."""

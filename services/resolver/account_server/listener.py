@@ -9,13 +9,13 @@ from functools import partial
 
 import trio
 
-from services.resolver.account_server.accounts import AccountService
-from services.resolver.account_server.site import Site, TrioCalls
-from services.shared.config.options.operators import AccountServerOptions
-from services.shared.net.https import ServerContexts
-from services.shared.net.web_server import WebServer, build_uvicorn_config
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
+from natsfleet.resolver.account_server.accounts import AccountService
+from natsfleet.resolver.account_server.site import Site, TrioCalls
+from natsfleet.shared.config.options.operators import AccountServerOptions
+from natsfleet.shared.net.https import ServerContexts
+from natsfleet.shared.net.web_server import WebServer, build_uvicorn_config
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import Logger
 
 
 class AccountServer:

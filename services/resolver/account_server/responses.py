@@ -11,11 +11,11 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response, StreamingResponse
 
-from services.resolver.account_server.accounts import RequestError
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import ANY_KIND, verify_jwt
-from services.shared.identity.nkeys import decode_raw_url
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.resolver.account_server.accounts import RequestError
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import ANY_KIND, verify_jwt
+from natsfleet.shared.identity.nkeys import decode_raw_url
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 STALE_S: Final = 3600
 PACK_CHUNK_LINES: Final = 64

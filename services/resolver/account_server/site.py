@@ -17,11 +17,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from services.resolver.account_server.accounts import AccountService, RequestError
-from services.resolver.account_server.responses import build_jwt_response, build_pack_response, has_flag
-from services.shared.files.jwt_store import decode_jwt
-from services.shared.identity.jwt_validation import TOKEN_CHARS_MAX
-from services.shared.wire.quote import quote
+from natsfleet.resolver.account_server.accounts import AccountService, RequestError
+from natsfleet.resolver.account_server.responses import build_jwt_response, build_pack_response, has_flag
+from natsfleet.shared.files.jwt_store import decode_jwt
+from natsfleet.shared.identity.jwt_validation import TOKEN_CHARS_MAX
+from natsfleet.shared.wire.quote import quote
 
 T = TypeVar("T")
 BODY_BYTES_MAX: Final = TOKEN_CHARS_MAX

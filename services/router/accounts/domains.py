@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from services.shared.accounts.registry import jetstream_limits_by_account
-from services.shared.config.options.node import Options
+from natsfleet.shared.accounts.registry import jetstream_limits_by_account
+from natsfleet.shared.config.options.node import Options
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import SubjectMapping
+    from natsfleet.shared.config.options.accounts import SubjectMapping
 
 _REQUESTS: Final = ("INFO", "STREAM.>", "CONSUMER.>", "DIRECT.>", "META.>", "SERVER.>", "ACCOUNT.>")
 _STORES: Final = ("$KV.>", "$OBJ.>")
@@ -48,7 +48,7 @@ def _unprefixed(domain: str) -> dict[str, str]:
 
 
 def _mappings(destinations: Mapping[str, str]) -> tuple[SubjectMapping, ...]:
-    from services.shared.config.options.accounts import MappingDestination, SubjectMapping
+    from natsfleet.shared.config.options.accounts import MappingDestination, SubjectMapping
 
     return tuple(
         SubjectMapping(source=source, destinations=(MappingDestination(subject=subject),))

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from services.router.accounts.imports import NO_IMPORTS, AccountImports, ResolvedServiceImport, ResolvedStreamImport
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.native import ForwardingEngine, Imports
-from services.shared.engine.rule_specs import LatencySpec, ServiceImportSpec, StreamImportSpec
-from services.shared.process.steps import Steps, map_in_steps
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.base62 import short_hash
+from natsfleet.router.accounts.imports import NO_IMPORTS, AccountImports, ResolvedServiceImport, ResolvedStreamImport
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.engine.native import ForwardingEngine, Imports
+from natsfleet.shared.engine.rule_specs import LatencySpec, ServiceImportSpec, StreamImportSpec
+from natsfleet.shared.process.steps import Steps, map_in_steps
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.base62 import short_hash
 
 if TYPE_CHECKING:
-    from services.shared.config.options.imports_exports import ServiceLatency
+    from natsfleet.shared.config.options.imports_exports import ServiceLatency
 
 
 class _Compiled(NamedTuple):
@@ -127,7 +127,7 @@ class ImportInstaller:
             self._problems[name] = problems
 
     def _compile(self, name: str, imports: AccountImports, now_s: int) -> Imports:
-        from services.shared.wire.json_text import encode_json  # Lazy import.
+        from natsfleet.shared.wire.json_text import encode_json  # Lazy import.
 
         number = self._numbers.number
         return Imports(
@@ -168,7 +168,7 @@ def _find_problem(imported: ResolvedStreamImport | ResolvedServiceImport, now_s:
 
 
 def _label(subject: str, exporter: str) -> str:
-    from services.shared.wire.quote import quote  # Lazy import.
+    from natsfleet.shared.wire.quote import quote  # Lazy import.
 
     return f"import of {quote(subject)} from account {quote(exporter)}"
 

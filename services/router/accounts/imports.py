@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.shared.config.options.node import Options
-from services.shared.process.steps import Steps, map_in_steps
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.steps import Steps, map_in_steps
 
 if TYPE_CHECKING:
-    from services.shared.config.import_validation import AccountExports
-    from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.options.imports_exports import InactiveImport, ServiceLatency, ValidityPeriod
+    from natsfleet.shared.config.import_validation import AccountExports
+    from natsfleet.shared.config.options.accounts import AccountOptions
+    from natsfleet.shared.config.options.imports_exports import InactiveImport, ServiceLatency, ValidityPeriod
 
 _SINGLE: Final = "Singleton"
 
@@ -68,7 +68,7 @@ def imports_by_account(options: Options) -> Steps[dict[str, AccountImports]]:
     ]
     if not importers:
         return {}
-    from services.shared.config.import_validation import AccountExports  # Lazy import.
+    from natsfleet.shared.config.import_validation import AccountExports  # Lazy import.
 
     exports = AccountExports({account.name: account for account in options.accounts})
     return dict(
@@ -81,7 +81,7 @@ def _inactive(account: AccountOptions) -> tuple[InactiveImport, ...]:
 
 
 def _resolve_imports(account: AccountOptions, exports: AccountExports) -> AccountImports:
-    from services.shared.subjects.transform import number_wildcards  # Lazy import.
+    from natsfleet.shared.subjects.transform import number_wildcards  # Lazy import.
 
     streams = tuple(
         ResolvedStreamImport(

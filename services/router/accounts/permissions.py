@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.engine.native import CompiledPermissions
-from services.shared.engine.rules import compile_permissions
-from services.shared.identity.permissions import Permissions
+from natsfleet.shared.engine.native import CompiledPermissions
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.identity.permissions import Permissions
 
 CACHE_SIZE_MAX: Final = 4096
 """Maximum cache size. Needed because every JWT user may have distinct permissions."""

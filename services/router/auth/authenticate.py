@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from services.router.auth.callout.delegation import select_result
-from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
-from services.router.auth.directory import (
+from natsfleet.router.auth.callout.delegation import select_result
+from natsfleet.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
+from natsfleet.router.auth.directory import (
     AuthDirectory,
     ConnectionType,
     ListenerKind,
@@ -22,7 +22,7 @@ from services.router.auth.directory import (
     User,
     UserKind,
 )
-from services.router.auth.result import (
+from natsfleet.router.auth.result import (
     ANONYMOUS,
     PROXY_REQUIRED_MESSAGE,
     AuthContext,
@@ -38,19 +38,19 @@ from services.router.auth.result import (
     reject_auth,
     reject_token,
 )
-from services.router.auth.trusted_proxies import UntrustedProxy, verify_proxy_signature
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.identity.distinguished_names import DistinguishedName, same_relative_names
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.nkeys import decode_signature, verify
-from services.shared.identity.passwords import is_bcrypt, matches_plain
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.trusted_proxies import UntrustedProxy, verify_proxy_signature
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.identity.distinguished_names import DistinguishedName, same_relative_names
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.nkeys import decode_signature, verify
+from natsfleet.shared.identity.passwords import is_bcrypt, matches_plain
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.shared.config.options.authorization import CalloutOptions
-    from services.shared.identity.certificates import PeerCertificate
+    from natsfleet.shared.config.options.authorization import CalloutOptions
+    from natsfleet.shared.identity.certificates import PeerCertificate
 
 UNKNOWN_ADDRESS: Final = "unknown"
 """The `remote_ip` of a browser that may be behind a proxy. It is in no source network."""
@@ -141,8 +141,8 @@ class _AuthAttempt:
     def check_issued_token(self) -> AuthResult:
         """The rules decide a token that names one of the issuers. Any other may be a password, or for an auth callout."""
         # Lazy imports: only needed with issuers.
-        from services.router.auth.issuers.tokens import TokenError
-        from services.router.auth.issuers.users import check_token
+        from natsfleet.router.auth.issuers.tokens import TokenError
+        from natsfleet.router.auth.issuers.users import check_token
 
         try:
             result = check_token(self.connect_options, context=self.context, directory=self.directory)
@@ -218,7 +218,7 @@ class _AuthAttempt:
 
     def check_jwt(self, presented: str) -> AuthResult:
         # Lazy import: only needed in operator mode.
-        from services.router.auth.jwt_validation import (
+        from natsfleet.router.auth.jwt_validation import (
             AccountExpiredError,
             AccountMissingError,
             InvalidJwtError,
@@ -386,7 +386,7 @@ class _AuthAttempt:
 
 
 def is_user_jwt(text: str) -> bool:
-    from services.shared.identity.jwt_validation import verify_jwt  # Lazy import: only needed in operator mode.
+    from natsfleet.shared.identity.jwt_validation import verify_jwt  # Lazy import: only needed in operator mode.
 
     try:
         verify_jwt(text, "user")

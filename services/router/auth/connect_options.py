@@ -12,9 +12,9 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.errors import MalformedConnectError
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.router.auth.errors import MalformedConnectError
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 _JWT_START: Final = re.compile(r"(?:[Bb]earer |\ufeff)?(?:eyJ|eyA|ewo|ew0)[\w=-]{12,}\.", re.ASCII)
 _INT_MIN: Final = -(1 << 63)

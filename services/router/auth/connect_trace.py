@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.router.auth.connect_options import looks_like_jwt
-from services.router.auth.result import REDACTED
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.router.auth.connect_options import looks_like_jwt
+from natsfleet.router.auth.result import REDACTED
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 _STRING: Final = r'"(?:[^"\\]|\\.)*"'
 _FIELD: Final = re.compile(rf'({_STRING})(?:(\s*:\s*)({_STRING}|[^\s,:"\[\]{{}}]+|[\[{{]))?', re.DOTALL)

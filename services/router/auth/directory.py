@@ -15,23 +15,23 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.errors import AuthConfigError
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
-from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
-from services.shared.identity.distinguished_names import DistinguishedName, parse_name
-from services.shared.identity.errors import NameSyntaxError
-from services.shared.identity.permissions import UNLIMITED, Permissions
-from services.shared.process.steps import Steps, map_in_steps, run_at_once
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.errors import AuthConfigError
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
+from natsfleet.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from natsfleet.shared.identity.distinguished_names import DistinguishedName, parse_name
+from natsfleet.shared.identity.errors import NameSyntaxError
+from natsfleet.shared.identity.permissions import UNLIMITED, Permissions
+from natsfleet.shared.process.steps import Steps, map_in_steps, run_at_once
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import AccountClaims, AccountOptions
-    from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
-    from services.shared.config.options.issuers import IssuerOptions, IssuerRule
-    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
-    from services.shared.config.options.node import Options
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.accounts import AccountClaims, AccountOptions
+    from natsfleet.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
+    from natsfleet.shared.config.options.issuers import IssuerOptions, IssuerRule
+    from natsfleet.shared.config.options.listeners import MqttOptions, WebsocketOptions
+    from natsfleet.shared.config.options.node import Options
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 SYNTHETIC_SECRET_CHARS: Final = 8
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from services.router.auth.directory import ListenerKind
-from services.router.auth.result import Authorized
-from services.shared.wire import errors
-from services.shared.wire.times import SECOND_NS
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.auth.result import Authorized
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.times import SECOND_NS
 
 STALE_ENTRIES_MAX: Final = 1024
 """The heap is rebuilt when its cancelled and replaced deadlines outnumber the others by this many."""

@@ -8,14 +8,14 @@ from typing import Final
 
 import trio
 
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.auth.expiry_queue import ExpiryQueue, ExpiryStep
-from services.shared.config.units import SECOND
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.ticks import deadline_after
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.auth.expiry_queue import ExpiryQueue, ExpiryStep
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.ticks import deadline_after
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 POLL_INTERVAL_NS: Final = 30 * SECOND
 """Maximum sleep, so that wall-clock adjustments are noticed."""

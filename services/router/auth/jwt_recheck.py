@@ -14,21 +14,21 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind
-from services.router.auth.jwt_validation import (
+from natsfleet.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind
+from natsfleet.router.auth.jwt_validation import (
     InvalidJwtError,
     JwtExpiredError,
     JwtRevokedError,
     UnknownIssuerError,
     validate_user_jwt,
 )
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
-from services.router.auth.result import Authorized, UserIdentity, effective_limits
-from services.shared.config.options.accounts import AccountClaims
-from services.shared.identity.claim_rules import is_revoked_alike
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
+from natsfleet.router.auth.result import Authorized, UserIdentity, effective_limits
+from natsfleet.shared.config.options.accounts import AccountClaims
+from natsfleet.shared.identity.claim_rules import is_revoked_alike
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 class JwtSession(Struct, frozen=True, kw_only=True):

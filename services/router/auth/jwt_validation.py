@@ -16,17 +16,17 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from services.router.auth.directory import Account, AuthDirectory, ConnectionType, JwtCredentials, User, UserKind
-from services.router.auth.user_template import expand_template
-from services.shared.config.jwt.account_claims import tagged_user_usage
-from services.shared.config.options.accounts import AccountClaims
-from services.shared.identity import claim_rules
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
-from services.shared.wire import errors
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
+from natsfleet.router.auth.directory import Account, AuthDirectory, ConnectionType, JwtCredentials, User, UserKind
+from natsfleet.router.auth.user_template import expand_template
+from natsfleet.shared.config.jwt.account_claims import tagged_user_usage
+from natsfleet.shared.config.options.accounts import AccountClaims
+from natsfleet.shared.identity import claim_rules
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
 
 CACHE_BYTES_MAX: Final = 16 << 20
 """About 16,000 typical users."""

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple, assert_never
 
 import trio
 
-from services.router.auth.directory import ListenerKind
-from services.router.auth.logins import CalloutAnswer, Facts, Login, Logins
-from services.router.auth.opening_accounts import OpeningAccounts
-from services.router.auth.result import (
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.auth.logins import CalloutAnswer, Facts, Login, Logins
+from natsfleet.router.auth.opening_accounts import OpeningAccounts
+from natsfleet.router.auth.result import (
     Authorized,
     AuthResult,
     AwaitAccount,
@@ -22,12 +22,12 @@ from services.router.auth.result import (
     PendingAuth,
     Rejected,
 )
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.password_checks import password_checks
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.password_checks import password_checks
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 LOOKUP_TIMEOUT_S: Final = 10.0
 """Longer than the resolver's own timeout, so it only fires if the resolver is down."""

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import authenticate, authenticate_without_connect, reject_over_limit
-from services.router.auth.connect_options import ConnectOptions, looks_like_jwt
-from services.router.auth.directory import AuthDirectory
-from services.router.auth.result import (
+from natsfleet.router.auth.authenticate import authenticate, authenticate_without_connect, reject_over_limit
+from natsfleet.router.auth.connect_options import ConnectOptions, looks_like_jwt
+from natsfleet.router.auth.directory import AuthDirectory
+from natsfleet.router.auth.result import (
     REDACTED,
     AuthContext,
     Authorized,
@@ -29,21 +29,21 @@ from services.router.auth.result import (
     PendingAuth,
     Rejected,
 )
-from services.router.auth.usage_limits import (
+from natsfleet.router.auth.usage_limits import (
     USER_CONNECTIONS_EXCEEDED,
     has_usage_limits,
     rate_limits,
     user_key,
     user_usage,
 )
-from services.router.auth.user_counts import Opened, UserCounts
-from services.shared.engine.native import ForwardingEngine
-from services.shared.telemetry.log import Logger
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.user_counts import Opened, UserCounts
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.router.auth.expiry_queue import ExpiryQueue
-    from services.router.auth.issuers.service import IssuerService
+    from natsfleet.router.auth.expiry_queue import ExpiryQueue
+    from natsfleet.router.auth.issuers.service import IssuerService
 
 
 class Login(Struct, frozen=True, kw_only=True):

@@ -7,9 +7,9 @@ from collections.abc import Callable, Collection
 
 import trio
 
-from services.shared.accounts.registry import account_names, system_account
-from services.shared.config.options.node import Options
-from services.shared.process.control import OPENING_TIMEOUT_S
+from natsfleet.shared.accounts.registry import account_names, system_account
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import OPENING_TIMEOUT_S
 
 
 def list_waiting_accounts(options: Options, opening: Collection[str]) -> frozenset[str]:

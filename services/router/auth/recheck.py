@@ -18,11 +18,11 @@ from typing import TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import AuthDirectory, ListenerPolicy, User, UserKind
-from services.router.auth.result import PROXY_REQUIRED_MESSAGE, Authorized, UserIdentity, effective_limits
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import AuthDirectory, ListenerPolicy, User, UserKind
+from natsfleet.router.auth.result import PROXY_REQUIRED_MESSAGE, Authorized, UserIdentity, effective_limits
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 class Keep(Struct, frozen=True, kw_only=True):

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.callout.subjects import PRIVATE_SUBJECTS, REQUEST_SUBJECT
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import (
+from natsfleet.router.auth.callout.subjects import PRIVATE_SUBJECTS, REQUEST_SUBJECT
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import (
     Account,
     AuthDirectory,
     ConnectionType,
@@ -22,17 +22,17 @@ from services.router.auth.directory import (
     User,
     UserKind,
 )
-from services.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from services.router.auth.issuers.keys import KeySet
-    from services.shared.identity.certificates import PeerCertificate
+    from natsfleet.router.auth.issuers.keys import KeySet
+    from natsfleet.shared.identity.certificates import PeerCertificate
 
 REDACTED: Final = "[REDACTED]"
 PROXY_REQUIRED_MESSAGE: Final = "proxy connection required"

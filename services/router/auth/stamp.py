@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote
 
-from services.router.auth.directory import UserKind
-from services.router.auth.result import Authorized
+from natsfleet.router.auth.directory import UserKind
+from natsfleet.router.auth.result import Authorized
 
 VIA_LEAFNODE: Final = b"&via=leafnode"
 """The message came through a leafnode connection, and any user in the stamp is that connection's login."""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from services.shared.identity.nkeys import decode_raw_url, verify
+from natsfleet.shared.identity.nkeys import decode_raw_url, verify
 
 
 class UntrustedProxy(Struct, frozen=True, kw_only=True):

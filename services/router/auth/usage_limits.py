@@ -8,9 +8,9 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from services.router.auth.result import Authorized, min_limit
-from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
-from services.shared.engine.handover import RateLimit
+from natsfleet.router.auth.result import Authorized, min_limit
+from natsfleet.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from natsfleet.shared.engine.handover import RateLimit
 
 USER_CONNECTIONS_EXCEEDED: Final = "maximum user active connections exceeded"
 """For the log. The client gets the error of an account's limit."""

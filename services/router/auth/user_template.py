@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple, Protocol
 
-from services.router.auth.directory import Account
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, get_claim, get_strings
-from services.shared.identity.permissions import UNLIMITED
-from services.shared.subjects.tokens import FORBIDDEN, is_valid_subject
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.directory import Account
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import Claims, get_claim, get_strings
+from natsfleet.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.subjects.tokens import FORBIDDEN, is_valid_subject
+from natsfleet.shared.wire.quote import quote
 
 RESULTS_MAX: Final = 4096
 """Maximum number of subjects that one allow or deny list may expand to."""

@@ -9,28 +9,28 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.router.config.advertise import split_host_port
-from services.router.config.compiler import listener_urls
-from services.shared.accounts.registry import system_account
-from services.shared.cluster.advertised import configured_cluster
-from services.shared.cluster.gateways.protocol import LocalGateway, command_prefix
-from services.shared.cluster.gateways.remote_clusters import Connection
-from services.shared.cluster.gateways.service import GatewayTls
-from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
-from services.shared.cluster.reply_hashes import gateway_reply_prefix, reply_hash
-from services.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES
-from services.shared.config.options.cluster import GatewayOptions
-from services.shared.config.options.node import Options
-from services.shared.config.urls import is_ip_address, parse_gateway_url
-from services.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
-from services.shared.engine.handover import ConnectOptions as ProtocolOptions
-from services.shared.engine.layers import Layers
-from services.shared.engine.limits import peer_timeouts
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.tls import ChecksFor, no_checks
-from services.shared.process.role_plan import GATEWAY_LISTENER, Identity
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.config.advertise import split_host_port
+from natsfleet.router.config.compiler import listener_urls
+from natsfleet.shared.accounts.registry import system_account
+from natsfleet.shared.cluster.advertised import configured_cluster
+from natsfleet.shared.cluster.gateways.protocol import LocalGateway, command_prefix
+from natsfleet.shared.cluster.gateways.remote_clusters import Connection
+from natsfleet.shared.cluster.gateways.service import GatewayTls
+from natsfleet.shared.cluster.links.tls import LinkTls, build_mutual_tls
+from natsfleet.shared.cluster.reply_hashes import gateway_reply_prefix, reply_hash
+from natsfleet.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES
+from natsfleet.shared.config.options.cluster import GatewayOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.urls import is_ip_address, parse_gateway_url
+from natsfleet.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
+from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
+from natsfleet.shared.engine.layers import Layers
+from natsfleet.shared.engine.limits import peer_timeouts
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.tls import ChecksFor, no_checks
+from natsfleet.shared.process.role_plan import GATEWAY_LISTENER, Identity
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 GATEWAY_PING_INTERVAL_NS: Final = 15_000_000_000
 

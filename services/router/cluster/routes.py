@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from services.router.config.advertise import split_host_port
-from services.router.config.compiler import (
+from natsfleet.router.config.advertise import split_host_port
+from natsfleet.router.config.compiler import (
     client_urls,
     cluster_name,
     has_cluster_name,
     leafnode_urls,
     websocket_urls,
 )
-from services.shared.cluster.routes.local_server import LocalServer
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.node import Options
-from services.shared.identity.permissions import Permissions
-from services.shared.process.role_plan import CLUSTER_LISTENER, RolePlan
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.shared.cluster.routes.local_server import LocalServer
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.process.role_plan import CLUSTER_LISTENER, RolePlan
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 
 def build_route_identity(

@@ -9,36 +9,36 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec import Struct
 
-from services.router.config.compiler import (
+from natsfleet.router.config.compiler import (
     enabled_cluster,
     enabled_gateway,
     has_cluster_name,
     may_have_peers,
 )
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.live_config import LiveConfig
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.config.options.node import Options
-from services.shared.identity.passwords import is_bcrypt
-from services.shared.net.tls import ChecksFor
-from services.shared.process.role_plan import (
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.passwords import is_bcrypt
+from natsfleet.shared.net.tls import ChecksFor
+from natsfleet.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     RolePlan,
 )
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-    from services.shared.cluster.gateways.service import GatewayService, GatewayTls
-    from services.shared.cluster.links.dial import ErrorReporting
-    from services.shared.cluster.links.tls import LinkTls
-    from services.shared.cluster.routes.engine_transport import EngineRouteTransport
-    from services.shared.cluster.routes.local_server import LocalServer
-    from services.shared.cluster.routes.mesh import Mesh
-    from services.shared.cluster.routes.peer import Peer
-    from services.shared.cluster.routes.service import RouteService
-    from services.shared.config.options.cluster import ClusterOptions
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.gateways.service import GatewayService, GatewayTls
+    from natsfleet.shared.cluster.links.dial import ErrorReporting
+    from natsfleet.shared.cluster.links.tls import LinkTls
+    from natsfleet.shared.cluster.routes.engine_transport import EngineRouteTransport
+    from natsfleet.shared.cluster.routes.local_server import LocalServer
+    from natsfleet.shared.cluster.routes.mesh import Mesh
+    from natsfleet.shared.cluster.routes.peer import Peer
+    from natsfleet.shared.cluster.routes.service import RouteService
+    from natsfleet.shared.config.options.cluster import ClusterOptions
 
 ROUTES_STARTUP_TIMEOUT_S: Final = 0.5
 """Maximum wait for the first route to each peer at startup. It is short, because a silent peer uses all of it."""
@@ -87,20 +87,20 @@ class ClusterService:
         """Load the transport settings without applying them. Raise ValueError for invalid TLS files."""
         routes, gateways = None, None
         if (cluster := enabled_cluster(options)) is not None and self._plan.router_number == 1:
-            from services.shared.cluster.routes.engine_transport import build_route_tls
+            from natsfleet.shared.cluster.routes.engine_transport import build_route_tls
 
             routes = build_route_tls(cluster, checks)
         if (gateway := enabled_gateway(options)) is not None:
-            from services.router.cluster.gateways import build_gateway_tls
+            from natsfleet.router.cluster.gateways import build_gateway_tls
 
             gateways = build_gateway_tls(gateway, checks)
         return ClusterLayers(routes=routes, gateways=gateways)
 
     def start_gateways(self, nursery: trio.Nursery, layers: GatewayTls) -> GatewayService:
         """Start the gateways. Call this before `start_routes`, because route INFO carries the gateway URL."""
-        from services.router.cluster.gateways import EngineGatewayTransport, build_gateway_identity, configure_gateway
-        from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-        from services.shared.cluster.gateways.service import GatewayService
+        from natsfleet.router.cluster.gateways import EngineGatewayTransport, build_gateway_identity, configure_gateway
+        from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+        from natsfleet.shared.cluster.gateways.service import GatewayService
 
         options = self._config.options
         gateway = enabled_gateway(options)
@@ -122,10 +122,10 @@ class ClusterService:
 
     def start_routes(self, nursery: trio.Nursery, layers: LinkTls) -> RouteService:
         """Start accepting and dialing routes."""
-        from services.shared.cluster.routes.account_slots import build_pool_config
-        from services.shared.cluster.routes.engine_transport import EngineRouteTransport
-        from services.shared.cluster.routes.mesh import Mesh
-        from services.shared.cluster.routes.service import RouteService
+        from natsfleet.shared.cluster.routes.account_slots import build_pool_config
+        from natsfleet.shared.cluster.routes.engine_transport import EngineRouteTransport
+        from natsfleet.shared.cluster.routes.mesh import Mesh
+        from natsfleet.shared.cluster.routes.service import RouteService
 
         options, directory = self._config.options, self._config.directory
         cluster = enabled_cluster(options)
@@ -134,7 +134,7 @@ class ClusterService:
             self._route_identity(cluster), build_pool_config(cluster, directory.accounts, directory.system_account)
         )
         self._route_transport = EngineRouteTransport(self._engine, self._numbers, options, cluster)
-        from services.shared.cluster.routes.dialer import RouteSettings
+        from natsfleet.shared.cluster.routes.dialer import RouteSettings
 
         self._routes = RouteService(
             mesh,
@@ -179,7 +179,7 @@ class ClusterService:
             self._gateways.tls = layers.gateways
         if not may_have_peers(options):
             return
-        from services.shared.cluster.routes.account_slots import build_pool_config, register_accounts
+        from natsfleet.shared.cluster.routes.account_slots import build_pool_config, register_accounts
 
         cluster, routes, transport = enabled_cluster(options), self._routes, self._route_transport
         pools = build_pool_config(cluster, directory.accounts, directory.system_account)
@@ -187,7 +187,7 @@ class ClusterService:
             local = self._route_identity(cluster)
             # Close obsolete routes first so that no updates are sent over them.
             transport.reload(options, cluster, [peer.cid for peer in routes.mesh.peers])
-            from services.shared.cluster.routes.dialer import RouteSettings
+            from natsfleet.shared.cluster.routes.dialer import RouteSettings
 
             routes.reload(
                 local, pools, RouteSettings(options=cluster, tls=layers.routes, reporting=_error_reporting(options))
@@ -212,7 +212,7 @@ class ClusterService:
             self._register([name])
 
     def _register(self, names: Iterable[str]) -> None:
-        from services.shared.cluster.routes.account_slots import build_pool_config, register_accounts
+        from natsfleet.shared.cluster.routes.account_slots import build_pool_config, register_accounts
 
         accounts, system = self._config.directory.accounts, self._config.directory.system_account
         if self._routes is None:
@@ -253,7 +253,7 @@ class ClusterService:
             await self._gateways.wait_moved()
 
     def _route_identity(self, cluster: ClusterOptions) -> LocalServer:
-        from services.router.cluster.routes import build_route_identity
+        from natsfleet.router.cluster.routes import build_route_identity
 
         url = "" if self._gateways is None else self._gateways.clusters.url
         return build_route_identity(self._config.options, cluster, self._plan, gateway_url=url)
@@ -263,6 +263,6 @@ class ClusterService:
 
 
 def _error_reporting(options: Options) -> ErrorReporting:
-    from services.shared.cluster.links.dial import ErrorReporting
+    from natsfleet.shared.cluster.links.dial import ErrorReporting
 
     return ErrorReporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports)

@@ -8,11 +8,11 @@ from typing import Final
 
 import trio
 
-from services.router.cluster.service import ClusterService
-from services.router.lifecycle.live_config import LiveConfig
-from services.router.system.peer_requests import PeerRequests
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.wire.internal_subjects import LOAD_ACCOUNT, loaded_marker, loaded_response
+from natsfleet.router.cluster.service import ClusterService
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.wire.internal_subjects import LOAD_ACCOUNT, loaded_marker, loaded_response
 
 LOAD_TIMEOUT_S: Final = 1.0
 """How long a login waits for the meta leader. Clients give up after 2 s."""

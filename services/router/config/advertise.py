@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from services.shared.config.urls import join_host_port
+from natsfleet.shared.config.urls import join_host_port
 
 PORT_MAX: Final = 65_535
 _WILDCARD_HOSTS: Final = ("0.0.0.0", "::")

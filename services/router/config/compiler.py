@@ -12,28 +12,28 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
-from services.router.accounts.domains import domain_mappings
-from services.router.accounts.imports import NO_IMPORTS, ResolvedServiceImport, imports_by_account
-from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory_in_steps
-from services.router.config.advertise import advertised_address, connect_urls, local_urls
-from services.router.config.tracing import traces_by_account
-from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.info import InfoTemplate, ServerInfo
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_accounts, stamped_accounts
-from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
-from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
-from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options, needs_resolver_role
-from services.shared.engine.native import Mappings
-from services.shared.engine.rules import compile_mappings
-from services.shared.net.listeners import WILDCARDS
-from services.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
-from services.shared.process.steps import Steps, map_in_steps, run_at_once
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.router.accounts.domains import domain_mappings
+from natsfleet.router.accounts.imports import NO_IMPORTS, ResolvedServiceImport, imports_by_account
+from natsfleet.router.auth.directory import AuthDirectory, ListenerKind, compile_directory_in_steps
+from natsfleet.router.config.advertise import advertised_address, connect_urls, local_urls
+from natsfleet.router.config.tracing import traces_by_account
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.connections.info import InfoTemplate, ServerInfo
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_accounts, stamped_accounts
+from natsfleet.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
+from natsfleet.shared.config.jwt.account_changes import AccountChanges, AccountTable
+from natsfleet.shared.config.options.listeners import MqttOptions
+from natsfleet.shared.config.options.node import Options, needs_resolver_role
+from natsfleet.shared.engine.native import Mappings
+from natsfleet.shared.engine.rules import compile_mappings
+from natsfleet.shared.net.listeners import WILDCARDS
+from natsfleet.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from natsfleet.shared.process.steps import Steps, map_in_steps, run_at_once
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 if TYPE_CHECKING:
-    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.cluster import ClusterOptions, GatewayOptions
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 RESPONSE_TIMEOUT_NS: Final = 120_000_000_000
 _CONSUMER_CALLS: Final = ("CREATE", "DURABLE", "NAMES", "LIST", "INFO", "DELETE", "PAUSE", "UNPIN", "LEADER", "PEER")
@@ -324,7 +324,7 @@ def listener_urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
     addresses: list[str] = []
     if host in WILDCARDS and not advertise:
         # Lazy import: only needed when bound to a wildcard address.
-        from services.shared.linux.interfaces import local_hosts
+        from natsfleet.shared.linux.interfaces import local_hosts
 
         addresses = local_hosts()
     return local_urls(host=host or "0.0.0.0", port=port, advertise=advertise, interface_addresses=addresses)

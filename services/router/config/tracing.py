@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from services.router.auth.directory import ListenerKind
-from services.router.auth.stamp import encode_account
-from services.router.connections.connect_handler import RouterConfig
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.config.options.accounts import AccountTrace
-from services.shared.config.options.node import Options
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.rule_specs import StampedAccount, TraceDestination
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.auth.stamp import encode_account
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.config.options.accounts import AccountTrace
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.rule_specs import StampedAccount, TraceDestination
 
 
 def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeAlias
 
-from services.router.auth.directory import UserKind
-from services.router.connections.metadata import ConnectionMetadata, PendingClient
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.system.events import EventClient
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.times import rfc3339
+from natsfleet.router.auth.directory import UserKind
+from natsfleet.router.connections.metadata import ConnectionMetadata, PendingClient
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.system.events import EventClient
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.times import rfc3339
 
 ClientInfo: TypeAlias = tuple[bytes, bytes, bytes]
 UNKNOWN_ACCOUNT: Final = "N/A"

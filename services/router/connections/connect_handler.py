@@ -13,26 +13,26 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.accounts.imports import AccountImports
-from services.router.accounts.permissions import PermissionCache
-from services.router.auth.authenticate import authenticate_without_connect, check_connection_limit
-from services.router.auth.connect_options import (
+from natsfleet.router.accounts.imports import AccountImports
+from natsfleet.router.accounts.permissions import PermissionCache
+from natsfleet.router.auth.authenticate import authenticate_without_connect, check_connection_limit
+from natsfleet.router.auth.connect_options import (
     DEFAULT_CONNECT_OPTIONS,
     ConnectOptions,
     parse_connect_options,
     parse_mqtt_connect,
 )
-from services.router.auth.connect_trace import redact_connect
-from services.router.auth.directory import AuthDirectory, ListenerKind
-from services.router.auth.errors import MalformedConnectError
-from services.router.auth.logins import Login, Logins
-from services.router.auth.result import REDACTED, Authorized, Delegate, Rejected, UserIdentity
-from services.router.auth.stamp import encode_login
-from services.router.auth.usage_limits import has_usage_limits, rate_limits
-from services.router.connections.client_details import describe_client
-from services.router.connections.counts import ConnectionCounts
-from services.router.connections.info import InfoTemplate
-from services.router.connections.metadata import (
+from natsfleet.router.auth.connect_trace import redact_connect
+from natsfleet.router.auth.directory import AuthDirectory, ListenerKind
+from natsfleet.router.auth.errors import MalformedConnectError
+from natsfleet.router.auth.logins import Login, Logins
+from natsfleet.router.auth.result import REDACTED, Authorized, Delegate, Rejected, UserIdentity
+from natsfleet.router.auth.stamp import encode_login
+from natsfleet.router.auth.usage_limits import has_usage_limits, rate_limits
+from natsfleet.router.connections.client_details import describe_client
+from natsfleet.router.connections.counts import ConnectionCounts
+from natsfleet.router.connections.info import InfoTemplate
+from natsfleet.router.connections.metadata import (
     CONNECTION_TYPES,
     LISTENERS_BY_ID,
     ConnectionMetadata,
@@ -46,18 +46,18 @@ from services.router.connections.metadata import (
     pending_metadata,
     with_cookies,
 )
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
-from services.shared.engine.handover import AcceptInfo, Admission, ListenerConfig, NoAuthRule
-from services.shared.engine.handover import ConnectOptions as ProtocolOptions
-from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.native import ForwardingEngine, Mappings
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
+from natsfleet.shared.engine.handover import AcceptInfo, Admission, ListenerConfig, NoAuthRule
+from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
+from natsfleet.shared.engine.limits import payload_limit, subscription_limit
+from natsfleet.shared.engine.native import ForwardingEngine, Mappings
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import AccountTrace
-    from services.shared.system.events import EventClient
+    from natsfleet.shared.config.options.accounts import AccountTrace
+    from natsfleet.shared.system.events import EventClient
 
 
 class RouterConfig(Struct, frozen=True, kw_only=True):
@@ -79,7 +79,7 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
         imports = self.imports.get(account)
         if imports is None or not imports.shares:
             return None
-        from services.router.connections.client_details import encode_client_info  # Lazy import: rarely used.
+        from natsfleet.router.connections.client_details import encode_client_info  # Lazy import: rarely used.
 
         return encode_client_info(client, user=user, server_name=self.server_name)
 

@@ -13,10 +13,10 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from services.shared.engine.events import FinalStats
-from services.shared.engine.views import ConnectionView, SubscriptionView
-from services.shared.system.reports import LoginFailures
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.engine.events import FinalStats
+from natsfleet.shared.engine.views import ConnectionView, SubscriptionView
+from natsfleet.shared.system.reports import LoginFailures
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 LOGIN_WINDOW_S: Final = 300
 LOGINS_MAX: Final = 10_000

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.metadata import ConnectionMetadata, decode_metadata
-from services.shared.engine.native import ForwardingEngine
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.connections.metadata import ConnectionMetadata, decode_metadata
+from natsfleet.shared.engine.native import ForwardingEngine
 
 
 def broadcast_info(engine: ForwardingEngine, config: RouterConfig, *, lame_duck: bool = False) -> None:

@@ -12,19 +12,19 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import UNKNOWN_ADDRESS
-from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
-from services.router.auth.result import AuthContext, Authorized, claimed_identity, client_label
-from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
-from services.shared.engine.handover import AcceptInfo
-from services.shared.identity.certificates import PeerCertificate
-from services.shared.identity.permissions import Permissions
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.authenticate import UNKNOWN_ADDRESS
+from natsfleet.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
+from natsfleet.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
+from natsfleet.router.auth.result import AuthContext, Authorized, claimed_identity, client_label
+from natsfleet.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
+from natsfleet.shared.engine.handover import AcceptInfo
+from natsfleet.shared.identity.certificates import PeerCertificate
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.shared.role_link.console import Visitor
+    from natsfleet.shared.role_link.console import Visitor
 
 CONNECTION_TYPES: Final = {
     ListenerKind.CLIENT: ConnectionType.STANDARD,

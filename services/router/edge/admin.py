@@ -11,26 +11,26 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.config.compiler import listener_urls
-from services.router.edge.commands import CommandQueue
-from services.router.edge.hub_streams import create_hub_streams
-from services.router.edge.records import REPLICAS, SiteRecords
-from services.router.jetstream.client import JetStreamClient
-from services.shared.config.declared_json import build_api_config
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.options.leafnodes import LeafnodesOptions
-from services.shared.config.options.node import Options
-from services.shared.config.site_servers import find_servers_error, replicate_template
-from services.shared.config.site_template import (
+from natsfleet.router.config.compiler import listener_urls
+from natsfleet.router.edge.commands import CommandQueue
+from natsfleet.router.edge.hub_streams import create_hub_streams
+from natsfleet.router.edge.records import REPLICAS, SiteRecords
+from natsfleet.router.jetstream.client import JetStreamClient
+from natsfleet.shared.config.declared_json import build_api_config
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.site_servers import find_servers_error, replicate_template
+from natsfleet.shared.config.site_template import (
     build_site_template,
     list_hub_streams,
     list_merged_streams,
     list_site_streams,
 )
-from services.shared.config.urls import parse_leaf_url
-from services.shared.files.site_ca import SiteCaError, read_site_ca
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.system.enrolment import (
+from natsfleet.shared.config.urls import parse_leaf_url
+from natsfleet.shared.files.site_ca import SiteCaError, read_site_ca
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.system.enrolment import (
     AddSite,
     HubDetails,
     ListSites,
@@ -40,8 +40,8 @@ from services.shared.system.enrolment import (
     SiteResponse,
     SiteServer,
 )
-from services.shared.wire.edge import find_name_error
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.edge import find_name_error
+from natsfleet.shared.wire.quote import quote
 
 PAGE_SITES: Final = 1000
 

@@ -7,16 +7,16 @@ from typing import Final
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, RejectedError
-from services.shared.config.options.declarations import SiteCommands
-from services.shared.config.units import SECOND
-from services.shared.engine.events import Delivery
-from services.shared.net.jetstream import ConsumerInfo
-from services.shared.system.enrolment import SiteRecord
-from services.shared.wire.edge import format_command_consumer, format_command_delivery
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import rfc3339
+from natsfleet.router.jetstream.client import JetStreamClient, RejectedError
+from natsfleet.shared.config.options.declarations import SiteCommands
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.net.jetstream import ConsumerInfo
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.wire.edge import format_command_consumer, format_command_delivery
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import rfc3339
 
 HEARTBEAT_NS: Final = 10 * SECOND
 _ASK_FOR_IDENTITY: Final = b"NATS/1.0\r\nNats-Stream-Identity: unknown\r\n\r\n"

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError
-from services.shared.config.declared_json import build_api_config
-from services.shared.config.options.declarations import StreamDeclaration
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.router.jetstream.client import JetStreamClient, RejectedError, StoreError
+from natsfleet.shared.config.declared_json import build_api_config
+from natsfleet.shared.config.options.declarations import StreamDeclaration
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 
 class HubStreamError(StoreError):

@@ -7,16 +7,16 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, RejectedError
-from services.shared.config.copy_rules import EVERYTHING
-from services.shared.config.mirror_rules import MirrorRight
-from services.shared.config.units import SECOND
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.copy_requests import select_copy_metadata
-from services.shared.wire.edge import format_downward_prefix
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.jetstream.client import JetStreamClient, RejectedError
+from natsfleet.shared.config.copy_rules import EVERYTHING
+from natsfleet.shared.config.mirror_rules import MirrorRight
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.copy_requests import select_copy_metadata
+from natsfleet.shared.wire.edge import format_downward_prefix
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 REQUEST_BYTES_MAX: Final = 16 << 10
 TIMEOUT_S: Final = 5.0

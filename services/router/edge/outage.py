@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from services.router.jetstream.client import StoreError
-from services.shared.telemetry.log import Logger
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.shared.telemetry.log import Logger
 
 
 class Outage:

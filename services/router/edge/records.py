@@ -7,12 +7,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError, header, status
-from services.router.jetstream.records import CONFLICTS, Record, RecordReader, is_current
-from services.shared.system.enrolment import SiteRecord
-from services.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_error
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.jetstream.client import JetStreamClient, RejectedError, StoreError, header, status
+from natsfleet.router.jetstream.records import CONFLICTS, Record, RecordReader, is_current
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_error
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 REPLICAS: Final = 3
 PROBE_TIMEOUT_S: Final = 2.0

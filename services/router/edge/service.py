@@ -10,36 +10,36 @@ from typing import Final, assert_never
 import msgspec
 import trio
 
-from services.router.auth.login_waits import AccountLookup
-from services.router.auth.result import Rejected
-from services.router.edge.admin import EnrolmentError, SiteAdmin
-from services.router.edge.outage import Outage
-from services.router.edge.records import SiteRecords
-from services.router.edge.site_connections import SiteConnections
-from services.router.edge.site_mirrors import SiteMirrors
-from services.router.edge.stream_provider import HubStreamProvider, SiteAccount
-from services.router.jetstream.client import JetStreamClient, StoreError
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.site_rights import SiteLogin, check_claim, check_record, find_account
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.live_config import LiveConfig
-from services.router.system.peer_requests import PeerRequests
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.engine.events import Delivery
-from services.shared.engine.native import MqttEngine
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.process.ticks import find_next_tick
-from services.shared.system import enrolment
-from services.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse, format_server_label
-from services.shared.system.reports import Enrolment, InvitedSite
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import About
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.edge import INBOX_PREFIX, MIRROR_API, RECORDS_STREAM
-from services.shared.wire.internal_subjects import SITES_CHANGED, SITES_CONNECTED
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.auth.login_waits import AccountLookup
+from natsfleet.router.auth.result import Rejected
+from natsfleet.router.edge.admin import EnrolmentError, SiteAdmin
+from natsfleet.router.edge.outage import Outage
+from natsfleet.router.edge.records import SiteRecords
+from natsfleet.router.edge.site_connections import SiteConnections
+from natsfleet.router.edge.site_mirrors import SiteMirrors
+from natsfleet.router.edge.stream_provider import HubStreamProvider, SiteAccount
+from natsfleet.router.jetstream.client import JetStreamClient, StoreError
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.router.leafnodes.site_rights import SiteLogin, check_claim, check_record, find_account
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.native import MqttEngine
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.system import enrolment
+from natsfleet.shared.system.enrolment import SiteRecord, SiteRequest, SiteResponse, format_server_label
+from natsfleet.shared.system.reports import Enrolment, InvitedSite
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import About
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.edge import INBOX_PREFIX, MIRROR_API, RECORDS_STREAM
+from natsfleet.shared.wire.internal_subjects import SITES_CHANGED, SITES_CONNECTED
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 RESPONSE_TAG: Final = 1 << 47
 MIRROR_TAG: Final = RESPONSE_TAG + 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
-from services.shared.system.enrolment import SiteRecord
+from natsfleet.shared.system.enrolment import SiteRecord
 
 CONNECTIONS_MAX: Final = 8
 """A clustered site may have one more for each of its servers."""

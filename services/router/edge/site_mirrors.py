@@ -8,20 +8,20 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.router.edge.admin import EnrolmentError
-from services.router.edge.commands import CommandQueue
-from services.router.edge.mirrors import REQUEST_BYTES_MAX, MirrorResponse, open_mirror, remove_forbidden_consumers
-from services.router.edge.records import SiteRecords
-from services.router.edge.stream_provider import SiteAccount
-from services.router.jetstream.client import StoreError
-from services.router.lifecycle.core import RouterCore
-from services.shared.config.mirror_rules import MirrorRight, list_mirror_rights
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
-from services.shared.system.enrolment import SiteRecord
-from services.shared.telemetry.boundary import Boundary
-from services.shared.wire.edge import MIRROR_API
+from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.edge.commands import CommandQueue
+from natsfleet.router.edge.mirrors import REQUEST_BYTES_MAX, MirrorResponse, open_mirror, remove_forbidden_consumers
+from natsfleet.router.edge.records import SiteRecords
+from natsfleet.router.edge.stream_provider import SiteAccount
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.config.mirror_rules import MirrorRight, list_mirror_rights
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.wire.edge import MIRROR_API
 
 REQUESTS_MAX: Final = 16
 """For each site. A mirror repeats a request that is dropped."""

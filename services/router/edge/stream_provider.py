@@ -9,19 +9,19 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.router.edge.admin import EnrolmentError
-from services.router.edge.hub_streams import HubStreamError, create_hub_streams
-from services.router.edge.outage import Outage
-from services.router.jetstream.client import JetStreamClient
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.site_template import list_hub_streams
-from services.shared.process.batches import for_each_batch
-from services.shared.process.ticks import find_next_tick
-from services.shared.system.reports import StreamName, UnappliedDeclaration
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.quote import quote
+from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.edge.hub_streams import HubStreamError, create_hub_streams
+from natsfleet.router.edge.outage import Outage
+from natsfleet.router.jetstream.client import JetStreamClient
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.config.site_template import list_hub_streams
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.system.reports import StreamName, UnappliedDeclaration
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.quote import quote
 
 CHECK_INTERVAL_S: Final = 5.0
 """The provider notices a reload within this time."""

@@ -8,13 +8,13 @@ from typing import Final
 
 import trio
 
-from services.shared.config.site_template import format_template_file
-from services.shared.files.atomic_write import write_atomically
-from services.shared.net.replies import PendingRequests
-from services.shared.process.control import ReloadOutcome
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.config.site_template import format_template_file
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.net.replies import PendingRequests
+from natsfleet.shared.process.control import ReloadOutcome
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 RELOAD_ID: Final = 1 << 40
 """The other reload requests of a router count up from 1."""

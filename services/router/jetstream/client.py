@@ -8,15 +8,15 @@ from typing import Final, TypeVar
 
 import trio
 
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
-from services.shared.engine.native import MqttEngine
-from services.shared.net.jetstream import JetStreamApi, Reply
-from services.shared.net.replies import collect
-from services.shared.net.requester import Requester
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.native import MqttEngine
+from natsfleet.shared.net.jetstream import JetStreamApi, Reply
+from natsfleet.shared.net.replies import collect
+from natsfleet.shared.net.requester import Requester
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
 T = TypeVar("T")
 

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, StoreError, header, status
-from services.shared.engine.events import Delivery
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.router.jetstream.client import JetStreamClient, StoreError, header, status
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 PAGE_RECORDS: Final = 256
 CONFLICTS: Final = (ErrorCode.WRONG_LAST_SEQUENCE, ErrorCode.WRONG_LAST_SEQUENCE_IN_BATCH)

@@ -16,23 +16,23 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import ListenerKind
-from services.router.connections.info import NONCE_ENTROPY_BYTES, encode_nonce
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.protocol import LINE_BYTES_MAX, parse_hub_info
-from services.router.leafnodes.registry import TransportInfo, describe_tls
-from services.router.listeners.tls_handshake import HandshakeFailed, Plaintext, TlsListenerConfig, negotiate_tls
-from services.shared.cluster.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, negotiate_mode
-from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.config.options.cluster import CompressionOptions
-from services.shared.engine.handover import Admission
-from services.shared.engine.native import ForwardingEngine, TlsSession
-from services.shared.identity.certificates import PeerCertificate
-from services.shared.identity.errors import CertificateError
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.connections.info import NONCE_ENTROPY_BYTES, encode_nonce
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.router.leafnodes.protocol import LINE_BYTES_MAX, parse_hub_info
+from natsfleet.router.leafnodes.registry import TransportInfo, describe_tls
+from natsfleet.router.listeners.tls_handshake import HandshakeFailed, Plaintext, TlsListenerConfig, negotiate_tls
+from natsfleet.shared.cluster.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, negotiate_mode
+from natsfleet.shared.cluster.routes.protocol import MalformedLineError
+from natsfleet.shared.config.options.cluster import CompressionOptions
+from natsfleet.shared.engine.handover import Admission
+from natsfleet.shared.engine.native import ForwardingEngine, TlsSession
+from natsfleet.shared.identity.certificates import PeerCertificate
+from natsfleet.shared.identity.errors import CertificateError
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 _COMPRESSION_DISABLED: Final = ("", OFF, NOT_SUPPORTED)
 
@@ -128,7 +128,7 @@ class LeafAcceptor:
         if der is None or not self._connect_handler.directory.listeners[ListenerKind.LEAF].map_certificates:
             return None
         # Lazy import: the X.509 library is large and rarely needed.
-        from services.shared.identity.certificates import parse_certificate
+        from natsfleet.shared.identity.certificates import parse_certificate
 
         try:
             return parse_certificate(der)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.router.connections.client_details import UNKNOWN_ACCOUNT
-from services.router.leafnodes.registry import LeafPeer, PendingLeaf
-from services.shared.system.events import EventClient
+from natsfleet.router.connections.client_details import UNKNOWN_ACCOUNT
+from natsfleet.router.leafnodes.registry import LeafPeer, PendingLeaf
+from natsfleet.shared.system.events import EventClient
 
 LEAFNODE: Final = "Leafnode"
 

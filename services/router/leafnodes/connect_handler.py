@@ -11,27 +11,27 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from services.router.accounts.permissions import PermissionCache
-from services.router.auth.connect_options import ConnectOptions, parse_connect_options
-from services.router.auth.directory import AuthDirectory, UserKind
-from services.router.auth.errors import MalformedConnectError
-from services.router.auth.logins import Login
-from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import Authorized, ConnectionLimits, Rejected, effective_limits
-from services.router.auth.stamp import VIA_LEAFNODE, encode_login, encode_site
-from services.router.auth.usage_limits import has_usage_limits, rate_limits
-from services.router.leafnodes.client_details import describe_pending_leafnode
-from services.router.leafnodes.duplicates import Duplicates
-from services.router.leafnodes.outbound_handshake import LeafFailed
-from services.router.leafnodes.payload_limits import PayloadLimits
-from services.router.leafnodes.policy import (
+from natsfleet.router.accounts.permissions import PermissionCache
+from natsfleet.router.auth.connect_options import ConnectOptions, parse_connect_options
+from natsfleet.router.auth.directory import AuthDirectory, UserKind
+from natsfleet.router.auth.errors import MalformedConnectError
+from natsfleet.router.auth.logins import Login
+from natsfleet.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
+from natsfleet.router.auth.result import Authorized, ConnectionLimits, Rejected, effective_limits
+from natsfleet.router.auth.stamp import VIA_LEAFNODE, encode_login, encode_site
+from natsfleet.router.auth.usage_limits import has_usage_limits, rate_limits
+from natsfleet.router.leafnodes.client_details import describe_pending_leafnode
+from natsfleet.router.leafnodes.duplicates import Duplicates
+from natsfleet.router.leafnodes.outbound_handshake import LeafFailed
+from natsfleet.router.leafnodes.payload_limits import PayloadLimits
+from natsfleet.router.leafnodes.policy import (
     LeafPolicy,
     build_leaf_permissions,
     check_leafnode,
     list_unwanted,
     reject_leafnode,
 )
-from services.router.leafnodes.protocol import (
+from natsfleet.router.leafnodes.protocol import (
     HubInfo,
     LeafConnect,
     LocalServerInfo,
@@ -42,9 +42,9 @@ from services.router.leafnodes.protocol import (
     parse_leaf_connect,
     redact_leaf_connect,
 )
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry, PendingLeaf, TransportInfo
-from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
-from services.router.leafnodes.site_rights import (
+from natsfleet.router.leafnodes.registry import LeafPeer, LeafRegistry, PendingLeaf, TransportInfo
+from natsfleet.router.leafnodes.shared_domain import LeafConnection, SharedDomain
+from natsfleet.router.leafnodes.site_rights import (
     SiteLogin,
     authorize_site,
     build_announced_permissions,
@@ -54,26 +54,26 @@ from services.router.leafnodes.site_rights import (
     name_site,
     refuse_site,
 )
-from services.router.leafnodes.sites import Sites
-from services.router.lifecycle.core import RouterCore
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.compression import NOT_SUPPORTED, OFF
-from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.site_servers import replicate_template
-from services.shared.config.site_template import build_site_template
-from services.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
-from services.shared.engine.handover import ConnectOptions as ProtocolOptions
-from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.identity.certificates import PeerCertificate
-from services.shared.identity.permissions import Permissions
-from services.shared.net.tls import UNPINNED_TEXT, matches_pins
-from services.shared.process.wall_clock import WALL_CLOCK
-from services.shared.system.enrolment import SiteRecord
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.quote import quote
+from natsfleet.router.leafnodes.sites import Sites
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.cluster.compression import NOT_SUPPORTED, OFF
+from natsfleet.shared.cluster.routes.protocol import MalformedLineError
+from natsfleet.shared.config.options.leafnodes import RemoteOptions
+from natsfleet.shared.config.site_servers import replicate_template
+from natsfleet.shared.config.site_template import build_site_template
+from natsfleet.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
+from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
+from natsfleet.shared.engine.limits import payload_limit, subscription_limit
+from natsfleet.shared.identity.certificates import PeerCertificate
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.net.tls import UNPINNED_TEXT, matches_pins
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.quote import quote
 
 
 def format_loop_error(account: str) -> str:
@@ -232,7 +232,7 @@ class LeafConnectHandler:
         if user is None or user.credentials is None or peer is None:
             return recheck(authorized, self.directory)
         # Lazy import: only needed in operator mode.
-        from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
+        from natsfleet.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
 
         session = JwtSession(
             jwt=user.credentials.jwt,
@@ -245,7 +245,7 @@ class LeafConnectHandler:
             proxy_key=authorized.proxy_key,
         )
         if user.kind is UserKind.CALLOUT:
-            from services.router.auth.callout.users import recheck_callout_user
+            from natsfleet.router.auth.callout.users import recheck_callout_user
 
             return recheck_callout_user(
                 session,

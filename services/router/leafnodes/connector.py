@@ -12,34 +12,34 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec.structs import replace
 
-from services.router.leafnodes.credentials import Secret, parse_credentials
-from services.router.leafnodes.hub_switch import HUB_DELAY_S, HubSwitch
-from services.router.leafnodes.outbound_handshake import (
+from natsfleet.router.leafnodes.credentials import Secret, parse_credentials
+from natsfleet.router.leafnodes.hub_switch import HUB_DELAY_S, HubSwitch
+from natsfleet.router.leafnodes.outbound_handshake import (
     LeafEstablished,
     LeafFailed,
     OutboundHandshake,
 )
-from services.router.leafnodes.protocol import HubInfo
-from services.router.leafnodes.registry import leaf_prefix
-from services.router.leafnodes.transport import build_hub_tls, first_hop, open_tunnel, upgrade
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.links.dial import Link, dial
-from services.shared.cluster.links.handshake_io import (
+from natsfleet.router.leafnodes.protocol import HubInfo
+from natsfleet.router.leafnodes.registry import leaf_prefix
+from natsfleet.router.leafnodes.transport import build_hub_tls, first_hop, open_tunnel, upgrade
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.cluster.links.dial import Link, dial
+from natsfleet.shared.cluster.links.handshake_io import (
     run_handshake,
     send_error,
 )
-from services.shared.cluster.links.tls import LinkTls
-from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls import LeafUrl, parse_leaf_url
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import ChecksFor
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.cluster.links.tls import LinkTls
+from natsfleet.shared.config.options.leafnodes import RemoteOptions
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.urls import LeafUrl, parse_leaf_url
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.net.tls import ChecksFor
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.service import LeafnodeService
+    from natsfleet.router.leafnodes.service import LeafnodeService
 
 HOSTS_MAX: Final = 256
 """Maximum number of discovered URLs accepted from a hub."""

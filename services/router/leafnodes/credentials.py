@@ -9,11 +9,11 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.leafnodes.protocol import ConnectCredentials
-from services.shared.config.urls import LeafUrl
-from services.shared.identity.nkeys import find_decorated, public_key, sign
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
+from natsfleet.router.leafnodes.protocol import ConnectCredentials
+from natsfleet.shared.config.urls import LeafUrl
+from natsfleet.shared.identity.nkeys import find_decorated, public_key, sign
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
 
 _SEED: Final = re.compile(r"^\s*(S[OAU][A-Z2-7]+)", re.MULTILINE)
 

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.system.reports import DuplicateLeafnode
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.quote import quote
+from natsfleet.shared.system.reports import DuplicateLeafnode
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.quote import quote
 
 REMEMBERED_MAX: Final = 10_000
 """The limit on replaced servers, and that on duplicates. The oldest are forgotten first."""

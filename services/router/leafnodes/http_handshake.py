@@ -11,7 +11,7 @@ from urllib.parse import quote
 import h11
 from msgspec import Struct
 
-from services.router.websocket.upgrade import accept_value
+from natsfleet.router.websocket.upgrade import accept_value
 
 HEAD_BYTES_MAX: Final = 64 << 10
 _RESPONSE_START: Final = b"HTTP/1."

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from services.shared.engine.native import ForwardingEngine
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 ANSWERS_S: Final = 0.25
 """The old connection stays open for this long and two round trips, to bring the responses to the last requests."""

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec.structs import replace
 
-from services.router.lifecycle.core import RouterCore
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.config.options.node import Options
-from services.shared.net.tls import ChecksFor
-from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.net.tls import ChecksFor
+from natsfleet.shared.process.role_plan import LEAF_LISTENER, RolePlan
 
 if TYPE_CHECKING:
-    from services.router.auth.directory import AuthDirectory
-    from services.router.leafnodes.registry import LeafPeer
-    from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService
-    from services.shared.system.reports import DuplicateLeafnode, EdgeSite
+    from natsfleet.router.auth.directory import AuthDirectory
+    from natsfleet.router.leafnodes.registry import LeafPeer
+    from natsfleet.router.leafnodes.service import LeafnodeConfig, LeafnodeService
+    from natsfleet.shared.system.reports import DuplicateLeafnode, EdgeSite
 
 MOVE_TIMEOUT_S: Final = 2.0
 
@@ -67,7 +67,7 @@ class LeafnodeLauncher:
         """Compile the leafnode options, or return None if this router has never had leafnodes enabled."""
         if (options.leafnodes is None and self._service is None) or self._plan.router_number > 1:
             return None
-        from services.router.leafnodes.setup import compile_leafnode_config
+        from natsfleet.router.leafnodes.setup import compile_leafnode_config
 
         return compile_leafnode_config(self._plan, options, directory, checks)
 
@@ -79,7 +79,7 @@ class LeafnodeLauncher:
         if self._service is not None:
             self._service.reload(config)
             return
-        from services.router.leafnodes.setup import build_leafnode_service
+        from natsfleet.router.leafnodes.setup import build_leafnode_service
 
         self._service = build_leafnode_service(self._plan, self._core, config, cluster=self._cluster)
         self._on_started(self._service)

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from services.router.leafnodes.protocol import (
+from natsfleet.router.leafnodes.protocol import (
     LINE_BYTES_MAX,
     SPACES_IN_CLUSTER,
     HubInfo,
@@ -23,14 +23,14 @@ from services.router.leafnodes.protocol import (
     has_whitespace,
     parse_hub_info,
 )
-from services.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
-from services.shared.cluster.links.handshake import (
+from natsfleet.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
+from natsfleet.shared.cluster.links.handshake import (
     Handshake,
     StartCompression,
     StartTls,
 )
-from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.wire import errors
+from natsfleet.shared.cluster.routes.protocol import MalformedLineError
+from natsfleet.shared.wire import errors
 
 STALE: Final = "Stale Leaf Node Connection - Closing"
 WRONG_PORT: Final = "Attempted to connect to wrong port"

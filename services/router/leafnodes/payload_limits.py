@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from services.router.leafnodes.protocol import parse_payload_limit
-from services.shared.engine.native import ForwardingEngine
+from natsfleet.router.leafnodes.protocol import parse_payload_limit
+from natsfleet.shared.engine.native import ForwardingEngine
 
 
 class PayloadLimits:

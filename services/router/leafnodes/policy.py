@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import (
+from natsfleet.router.auth.directory import (
     AUTH_TIMEOUT_NS,
     AuthDirectory,
     ConnectionType,
@@ -22,20 +22,20 @@ from services.router.auth.directory import (
     default_auth_timeout_ns,
     maps_certificates,
 )
-from services.router.auth.result import Rejected
-from services.router.leafnodes.protocol import SPACES_IN_CLUSTER, LeafConnect, has_whitespace
-from services.router.leafnodes.session_place import SessionPlace, find_session_place
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
-from services.shared.config.options.node import Options
-from services.shared.engine.handover import TimeoutOverrides
-from services.shared.engine.limits import peer_timeouts
-from services.shared.identity.permissions import Permissions, SubjectPermission
-from services.shared.subjects.permission_entries import split_entry
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.result import Rejected
+from natsfleet.router.leafnodes.protocol import SPACES_IN_CLUSTER, LeafConnect, has_whitespace
+from natsfleet.router.leafnodes.session_place import SessionPlace, find_session_place
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.handover import TimeoutOverrides
+from natsfleet.shared.engine.limits import peer_timeouts
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.subjects.permission_entries import split_entry
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 JETSTREAM_SUBJECTS: Final = ("$JS.API.>", "$KV.>", "$OBJ.>")
 SYSTEM_JETSTREAM_SUBJECTS: Final = (*JETSTREAM_SUBJECTS, "$JSC.>", "$NRG.>")

@@ -8,20 +8,20 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.cluster.routes.protocol import (
+from natsfleet.shared.cluster.routes.protocol import (
     TRACING_PROTOCOL,
     FieldReader,
     MalformedLineError,
     json_object,
     render,
 )
-from services.shared.identity.permissions import Permissions, SubjectPermission
-from services.shared.subjects.permission_entries import find_entry_error
-from services.shared.telemetry.redaction import repr_without
-from services.shared.telemetry.release import PRODUCT
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.lines import is_argument
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.subjects.permission_entries import find_entry_error
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.telemetry.release import PRODUCT
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.lines import is_argument
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LEAF_PROTOCOL: Final = TRACING_PROTOCOL
 

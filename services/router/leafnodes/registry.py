@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.auth.result import AuthContext
-from services.router.connections.counts import ConnectionCounts, Count
-from services.router.connections.metadata import ConnectionMetadata
-from services.router.leafnodes.duplicates import Site, SiteName
-from services.shared.engine.native import TlsSession
-from services.shared.identity.certificates import PeerCertificate
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind
+from natsfleet.router.auth.result import AuthContext
+from natsfleet.router.connections.counts import ConnectionCounts, Count
+from natsfleet.router.connections.metadata import ConnectionMetadata
+from natsfleet.router.leafnodes.duplicates import Site, SiteName
+from natsfleet.shared.engine.native import TlsSession
+from natsfleet.shared.identity.certificates import PeerCertificate
 
 
 class LeafPeer(Struct, frozen=True, kw_only=True):

@@ -13,14 +13,14 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.leafnodes.acceptor import LeafAcceptor, LeafListenerConfig
-from services.router.leafnodes.client_details import describe_leafnode, describe_pending_leafnode
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.connector import RemoteConnector, RemoteOutages
-from services.router.leafnodes.credentials import Secret, build_credentials
-from services.router.leafnodes.outbound_handshake import LeafEstablished, LeafFailed
-from services.router.leafnodes.policy import LeafPolicy
-from services.router.leafnodes.protocol import (
+from natsfleet.router.leafnodes.acceptor import LeafAcceptor, LeafListenerConfig
+from natsfleet.router.leafnodes.client_details import describe_leafnode, describe_pending_leafnode
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.router.leafnodes.connector import RemoteConnector, RemoteOutages
+from natsfleet.router.leafnodes.credentials import Secret, build_credentials
+from natsfleet.router.leafnodes.outbound_handshake import LeafEstablished, LeafFailed
+from natsfleet.router.leafnodes.policy import LeafPolicy
+from natsfleet.router.leafnodes.protocol import (
     HubInfo,
     LocalServerInfo,
     encode_connect,
@@ -28,23 +28,23 @@ from services.router.leafnodes.protocol import (
     encode_lame_duck_info,
     parse_hub_info,
 )
-from services.router.leafnodes.registry import LeafPeer, describe_tls
-from services.router.listeners.accept import WaitingConnections, accept_loop
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.links.dial import ErrorReporting, Link
-from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_deny_rules
-from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.urls import LeafUrl, parse_leaf_url
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.tls import ChecksFor, no_checks
-from services.shared.system.events import EventClient
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.edge import SITE_USER
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.site_settings import CONTROL_PREFIX
+from natsfleet.router.leafnodes.registry import LeafPeer, describe_tls
+from natsfleet.router.listeners.accept import WaitingConnections, accept_loop
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.cluster.links.dial import ErrorReporting, Link
+from natsfleet.shared.cluster.routes.protocol import MalformedLineError
+from natsfleet.shared.config.account_hashes import AccountHashError, AccountNames, expand_deny_rules
+from natsfleet.shared.config.options.leafnodes import RemoteOptions
+from natsfleet.shared.config.urls import LeafUrl, parse_leaf_url
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.tls import ChecksFor, no_checks
+from natsfleet.shared.system.events import EventClient
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.edge import SITE_USER
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.site_settings import CONTROL_PREFIX
 
 ERROR_CHARS_MAX: Final = 200
 UNNAMED_ACCOUNT: Final = "the hub has not named its account, which a deny rule needs for {{account-hash-leaf-remote()}}"

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from services.router.config.compiler import enabled_mqtt
-from services.shared.config.options.node import Options
+from natsfleet.router.config.compiler import enabled_mqtt
+from natsfleet.shared.config.options.node import Options
 
 
 class SessionPlace(Struct, frozen=True, kw_only=True):

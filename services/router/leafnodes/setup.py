@@ -6,22 +6,22 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import AuthDirectory
-from services.router.config.advertise import split_host_port
-from services.router.config.compiler import JETSTREAM_API_LEVEL, advertises_leafnodes, leafnode_urls, websocket_urls
-from services.router.leafnodes.acceptor import LeafListenerConfig
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.policy import compile_leaf_policy
-from services.router.leafnodes.protocol import LocalServerInfo
-from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService, RemotesConfig
-from services.router.lifecycle.core import RouterCore
-from services.router.listeners.config import compile_leafnode_tls
-from services.shared.cluster.links.dial import ErrorReporting
-from services.shared.config.options.leafnodes import LeafnodesOptions
-from services.shared.config.options.node import Options
-from services.shared.net.tls import ChecksFor, build_tls_client, no_checks
-from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.router.auth.directory import AuthDirectory
+from natsfleet.router.config.advertise import split_host_port
+from natsfleet.router.config.compiler import JETSTREAM_API_LEVEL, advertises_leafnodes, leafnode_urls, websocket_urls
+from natsfleet.router.leafnodes.acceptor import LeafListenerConfig
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.router.leafnodes.policy import compile_leaf_policy
+from natsfleet.router.leafnodes.protocol import LocalServerInfo
+from natsfleet.router.leafnodes.service import LeafnodeConfig, LeafnodeService, RemotesConfig
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.listeners.config import compile_leafnode_tls
+from natsfleet.shared.cluster.links.dial import ErrorReporting
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.net.tls import ChecksFor, build_tls_client, no_checks
+from natsfleet.shared.process.role_plan import LEAF_LISTENER, RolePlan
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 
 def build_leafnode_service(

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.leafnodes.policy import with_denied
-from services.shared.identity.permissions import Permissions
-from services.shared.role_link.info import HubRefusal
+from natsfleet.router.leafnodes.policy import with_denied
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.role_link.info import HubRefusal
 
 
 class LeafConnection(Struct, frozen=True, kw_only=True):

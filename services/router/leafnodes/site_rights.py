@@ -13,28 +13,28 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind, User, UserKind
-from services.router.auth.result import Authorized, Rejected, UserIdentity, effective_limits, min_limit
-from services.router.leafnodes.policy import LeafPolicy
-from services.router.leafnodes.protocol import LeafConnect
-from services.router.leafnodes.registry import PendingLeaf
-from services.shared.config.declared_json import BUCKET_PREFIX
-from services.shared.config.mirror_rules import MirrorRight, list_mirror_rights
-from services.shared.config.options.declarations import EdgeOptions, SiteGrant
-from services.shared.config.site_template import combine_grants
-from services.shared.identity.nkeys import KeyKind, decode_signature, is_public, verify
-from services.shared.identity.permissions import UNLIMITED, Permissions, ResponsePermission, SubjectPermission
-from services.shared.subjects.tokens import covers
-from services.shared.system.enrolment import SiteRecord, hash_secret
-from services.shared.wire import edge as subjects
-from services.shared.wire import errors
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.lines import encode_operation
-from services.shared.wire.mqtt import with_mqtt_copies
-from services.shared.wire.quote import quote
-from services.shared.wire.times import SECOND_NS
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind, User, UserKind
+from natsfleet.router.auth.result import Authorized, Rejected, UserIdentity, effective_limits, min_limit
+from natsfleet.router.leafnodes.policy import LeafPolicy
+from natsfleet.router.leafnodes.protocol import LeafConnect
+from natsfleet.router.leafnodes.registry import PendingLeaf
+from natsfleet.shared.config.declared_json import BUCKET_PREFIX
+from natsfleet.shared.config.mirror_rules import MirrorRight, list_mirror_rights
+from natsfleet.shared.config.options.declarations import EdgeOptions, SiteGrant
+from natsfleet.shared.config.site_template import combine_grants
+from natsfleet.shared.identity.nkeys import KeyKind, decode_signature, is_public, verify
+from natsfleet.shared.identity.permissions import UNLIMITED, Permissions, ResponsePermission, SubjectPermission
+from natsfleet.shared.subjects.tokens import covers
+from natsfleet.shared.system.enrolment import SiteRecord, hash_secret
+from natsfleet.shared.wire import edge as subjects
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.lines import encode_operation
+from natsfleet.shared.wire.mqtt import with_mqtt_copies
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import SECOND_NS
 
 SUBSCRIPTIONS_MAX: Final = 10_000
 """How many of a site's subscriptions the hub keeps. Those outside its rights do not count."""

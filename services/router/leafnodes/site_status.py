@@ -11,14 +11,14 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from services.shared.system.reports import (
+from natsfleet.shared.system.reports import (
     SITE_NAME_CHARS_MAX,
     SITE_TITLE_CHARS_MAX,
     SiteBacklog,
     SiteProblem,
     SiteStatus,
 )
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 STATUS_BYTES_MAX: Final = 8192
 """A status whose lists and texts are at their limits fits, even if each character takes four bytes."""

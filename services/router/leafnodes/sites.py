@@ -10,12 +10,12 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.leafnodes.registry import LeafPeer
-from services.router.leafnodes.site_status import make_printable, parse_status
-from services.shared.system.reports import SITE_NAME_CHARS_MAX, SITE_TITLE_CHARS_MAX, SITES_MAX, EdgeSite
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.router.leafnodes.registry import LeafPeer
+from natsfleet.router.leafnodes.site_status import make_printable, parse_status
+from natsfleet.shared.system.reports import SITE_NAME_CHARS_MAX, SITE_TITLE_CHARS_MAX, SITES_MAX, EdgeSite
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
 BURST_MAX: Final = 100
 """A site may send so many statuses at once, as after a stall of its link, and then one a second."""

@@ -11,19 +11,19 @@ import os
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from services.shared.cluster.links.dial import LinkError, format_socket_error
-from services.shared.cluster.links.tls import LinkTls
-from services.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls import LeafUrl, parse_leaf_url
-from services.shared.engine.handover import WsOptions
-from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
-from services.shared.engine.native import TlsError, WebsocketSession
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import ByteStream, HandshakeChecks, build_tls_client, send_all
+from natsfleet.shared.cluster.links.dial import LinkError, format_socket_error
+from natsfleet.shared.cluster.links.tls import LinkTls
+from natsfleet.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.urls import LeafUrl, parse_leaf_url
+from natsfleet.shared.engine.handover import WsOptions
+from natsfleet.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
+from natsfleet.shared.engine.native import TlsError, WebsocketSession
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.net.tls import ByteStream, HandshakeChecks, build_tls_client, send_all
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.http_handshake import HttpExchange, HttpResponse
+    from natsfleet.router.leafnodes.http_handshake import HttpExchange, HttpResponse
 
 _READ_BYTES: Final = 4096
 _PROXY_PORTS: Final = {"http": 80}
@@ -58,7 +58,7 @@ def first_hop(remote: RemoteOptions, url: LeafUrl) -> FirstHop:
 
 async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) -> bool:
     """Upgrade to WebSocket and return whether compression was negotiated. Raise LinkError on failure."""
-    from services.router.leafnodes.http_handshake import HttpError, upgrade_exchange, validate_upgrade
+    from natsfleet.router.leafnodes.http_handshake import HttpError, upgrade_exchange, validate_upgrade
 
     key = base64.b64encode(os.urandom(16)).decode()
     compress, no_masking = remote.ws_compression, remote.ws_no_masking
@@ -88,7 +88,7 @@ async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) ->
 
 async def open_tunnel(stream: LayeredStream, proxy: RemoteProxyOptions, url: LeafUrl) -> bytes:
     """Have the proxy connect to the hub. Return any bytes already read from the hub, or raise LinkError."""
-    from services.router.leafnodes.http_handshake import HttpError, tunnel_exchange
+    from natsfleet.router.leafnodes.http_handshake import HttpError, tunnel_exchange
 
     parts = urlsplit(proxy.url)
     username, password = (

@@ -8,10 +8,10 @@ from typing import TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.accounts.imports import NO_IMPORTS
-from services.router.auth.directory import AuthDirectory, User, UserKind
-from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.metadata import ConnectionMetadata
+from natsfleet.router.accounts.imports import NO_IMPORTS
+from natsfleet.router.auth.directory import AuthDirectory, User, UserKind
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.connections.metadata import ConnectionMetadata
 
 _T = TypeVar("_T")
 

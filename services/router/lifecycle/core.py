@@ -6,18 +6,18 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.auth.directory import AuthDirectory, ListenerKind
-from services.router.auth.logins import Logins
-from services.router.connections.connect_handler import ConnectHandler, RouterConfig
-from services.router.connections.counts import ConnectionCounts
-from services.router.connections.info import InfoTemplate
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.config.options.node import Options
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.steps import Steps
-from services.shared.telemetry.log import Logger
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.auth.directory import AuthDirectory, ListenerKind
+from natsfleet.router.auth.logins import Logins
+from natsfleet.router.connections.connect_handler import ConnectHandler, RouterConfig
+from natsfleet.router.connections.counts import ConnectionCounts
+from natsfleet.router.connections.info import InfoTemplate
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.steps import Steps
+from natsfleet.shared.telemetry.log import Logger
 
 
 class RouterCore(Struct, frozen=True, kw_only=True):

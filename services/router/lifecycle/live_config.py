@@ -7,27 +7,27 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.router.config.compiler import (
+from natsfleet.router.config.compiler import (
     initial_advertised_cluster,
     with_api_forwarding,
 )
-from services.router.config.tracing import install_tracing
-from services.router.connections.connect_handler import RouterConfig
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.reload import Reloader
-from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
-from services.shared.config.options.node import Options
-from services.shared.engine.limits import engine_limits
-from services.shared.linux.process import memory_bytes
-from services.shared.process.batches import run_steps
-from services.shared.process.role_plan import (
+from natsfleet.router.config.tracing import install_tracing
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.reload import Reloader
+from natsfleet.shared.cluster.advertised import AdvertisedCluster, configured_cluster
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.limits import engine_limits
+from natsfleet.shared.linux.process import memory_bytes
+from natsfleet.shared.process.batches import run_steps
+from natsfleet.shared.process.role_plan import (
     RolePlan,
 )
-from services.shared.process.steps import run_at_once
+from natsfleet.shared.process.steps import run_at_once
 
 if TYPE_CHECKING:
-    from services.router.auth.directory import AuthDirectory
-    from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
+    from natsfleet.router.auth.directory import AuthDirectory
+    from natsfleet.shared.config.jwt.account_changes import AccountChanges, AccountTable
 
 
 class LiveConfig:
@@ -80,8 +80,8 @@ class LiveConfig:
     def change_accounts(self, changes: AccountChanges) -> None:
         """Apply changed accounts, or raise ValueError if they are invalid. `reauthorize_clients` must follow."""
         # Lazy imports: only needed with a resolver.
-        from services.router.config.compiler import with_account_changes
-        from services.shared.config.jwt.account_changes import AccountTable
+        from natsfleet.router.config.compiler import with_account_changes
+        from natsfleet.shared.config.jwt.account_changes import AccountTable
 
         table = self._accounts = self._accounts or AccountTable(self.options)
         table.apply(changes)

@@ -12,26 +12,26 @@ from typing import Final, TypeVar, assert_never
 
 from msgspec.structs import replace
 
-from services.router.accounts.imports import NO_IMPORTS
-from services.router.auth.directory import AuthDirectory, UserKind
-from services.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import Authorized, UserIdentity, effective_limits
-from services.router.config.tracing import install_tracing
-from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.info_updates import advertised_payload_bytes, encode_info_update
-from services.router.connections.metadata import (
+from natsfleet.router.accounts.imports import NO_IMPORTS
+from natsfleet.router.auth.directory import AuthDirectory, UserKind
+from natsfleet.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
+from natsfleet.router.auth.result import Authorized, UserIdentity, effective_limits
+from natsfleet.router.config.tracing import install_tracing
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.connections.info_updates import advertised_payload_bytes, encode_info_update
+from natsfleet.router.connections.metadata import (
     ConnectionMetadata,
     client_from_metadata,
     decode_metadata,
     log_prefix_from_metadata,
 )
-from services.router.lifecycle.changes import compare_accounts, compare_configs
-from services.router.lifecycle.core import RouterCore
-from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.views import ConnectionView
-from services.shared.process.batches import for_each_batch
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.lifecycle.changes import compare_accounts, compare_configs
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.engine.limits import payload_limit, subscription_limit
+from natsfleet.shared.engine.views import ConnectionView
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 _T = TypeVar("_T")
 _ACCOUNT_QUERIES_MAX: Final = 256
@@ -204,7 +204,7 @@ def _recheck_jwt(
     metadata: ConnectionMetadata, *, before: AuthDirectory, after: AuthDirectory, now_ns: int
 ) -> RecheckResult:
     """Reauthorize a client by its own user JWT, or by the one that an auth callout service issued."""
-    from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user  # Lazy import: only needed with JWTs.
+    from natsfleet.router.auth.jwt_recheck import JwtSession, recheck_jwt_user  # Lazy import: only needed with JWTs.
 
     session = JwtSession(
         jwt=metadata.jwt or metadata.callout_jwt,
@@ -218,14 +218,14 @@ def _recheck_jwt(
     )
     if metadata.user_kind is UserKind.JWT:
         return recheck_jwt_user(session, before=before, after=after, now_ns=now_ns)
-    from services.router.auth.callout.users import recheck_callout_user  # Lazy import: rarely used.
+    from natsfleet.router.auth.callout.users import recheck_callout_user  # Lazy import: rarely used.
 
     identity = UserIdentity.from_label(metadata.identity)
     return recheck_callout_user(session, identity=identity, before=before, after=after, now_ns=now_ns)
 
 
 def _recheck_token(metadata: ConnectionMetadata, after: AuthDirectory) -> RecheckResult:
-    from services.router.auth.issuers.users import TokenSession, recheck_token_user  # Lazy import: only with issuers.
+    from natsfleet.router.auth.issuers.users import TokenSession, recheck_token_user  # Lazy import: only with issuers.
 
     session = TokenSession(
         claims_json=metadata.token_claims,

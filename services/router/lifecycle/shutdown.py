@@ -8,12 +8,12 @@ from typing import Final
 
 import trio
 
-from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.info_updates import broadcast_info
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.views import ConnectionView
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.connections.connect_handler import RouterConfig
+from natsfleet.router.connections.info_updates import broadcast_info
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.views import ConnectionView
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 POLL_S = 0.02
 """Interval between checks for remaining connections."""

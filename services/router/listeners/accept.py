@@ -15,12 +15,12 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from services.shared.linux.sockets import has_hung_up, input_age_s
-from services.shared.net.handshake_batches import handshake_batches
-from services.shared.net.password_checks import password_checks
-from services.shared.net.tls import HANDSHAKE_RECORD
-from services.shared.net.turns import LATE_S, LoginQueue
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.linux.sockets import has_hung_up, input_age_s
+from natsfleet.shared.net.handshake_batches import handshake_batches
+from natsfleet.shared.net.password_checks import password_checks
+from natsfleet.shared.net.tls import HANDSHAKE_RECORD
+from natsfleet.shared.net.turns import LATE_S, LoginQueue
+from natsfleet.shared.telemetry.log import Logger
 
 STARTS_MAX: Final = 8
 """Maximum number of handshakes that a listener begins in one iteration of the event loop. Each iteration also advances

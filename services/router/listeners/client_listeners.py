@@ -14,21 +14,21 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
-from services.router.auth.directory import ListenerKind
-from services.router.config.compiler import engine_accepts_clients
-from services.router.connections.connect_handler import ConnectHandler
-from services.router.listeners.accept import WaitingConnections, accept_loop
-from services.router.listeners.client_setup import ClientSetup
-from services.router.listeners.signed_logins import SignedLogins
-from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
-from services.shared.config.options.node import Options
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.listeners import start_listening
-from services.shared.net.tls import ChecksFor, no_checks
-from services.shared.telemetry.log import Logger
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.config.compiler import engine_accepts_clients
+from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.router.listeners.accept import WaitingConnections, accept_loop
+from natsfleet.router.listeners.client_setup import ClientSetup
+from natsfleet.router.listeners.signed_logins import SignedLogins
+from natsfleet.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.listeners import start_listening
+from natsfleet.shared.net.tls import ChecksFor, no_checks
+from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.listeners.handshaker import Handshaker
+    from natsfleet.router.listeners.handshaker import Handshaker
 
     Handshakers: TypeAlias = Mapping[ListenerKind, Handshaker | None]
 
@@ -94,8 +94,8 @@ class ClientListeners:
                 handshakers[listener] = None
                 continue
             # Lazy import: not needed for plain listeners.
-            from services.router.listeners.config import compile_listener_config
-            from services.router.listeners.handshaker import Handshaker
+            from natsfleet.router.listeners.config import compile_listener_config
+            from natsfleet.router.listeners.handshaker import Handshaker
 
             config = compile_listener_config(options, listener, self._checks)
             handshakers[listener] = Handshaker(config=config, setup=self._setup, log=self._log)
@@ -126,8 +126,8 @@ class ClientListeners:
 
     def client_handshaker(self, options: Options) -> Handshaker | None:
         """Return a handshaker for the client port, even for plain TCP. Return None while the port accepts no clients."""
-        from services.router.listeners.config import compile_listener_config  # Lazy import: as in `prepare`.
-        from services.router.listeners.handshaker import Handshaker
+        from natsfleet.router.listeners.config import compile_listener_config  # Lazy import: as in `prepare`.
+        from natsfleet.router.listeners.handshaker import Handshaker
 
         if self._handshakers is None or ListenerKind.CLIENT not in self._sockets:
             return None

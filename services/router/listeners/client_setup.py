@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import ListenerKind
-from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.history import ClosedConnection, ClosedRing
-from services.router.connections.info import encode_nonce
-from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
-from services.shared.engine.handover import WsOptions
-from services.shared.engine.native import ForwardingEngine, TlsSession, WebsocketSession
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.router.connections.history import ClosedConnection, ClosedRing
+from natsfleet.router.connections.info import encode_nonce
+from natsfleet.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
+from natsfleet.shared.engine.handover import WsOptions
+from natsfleet.shared.engine.native import ForwardingEngine, TlsSession, WebsocketSession
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
-    from services.shared.net.layered_stream import LayeredStream
+    from natsfleet.shared.net.layered_stream import LayeredStream
 
 
 class Detachable(Protocol):
@@ -104,7 +104,7 @@ class ClientSetup:
         der = session.peer_certificate_der
         if der is not None and self._connect_handler.config.directory.listeners[client.listener].map_certificates:
             # Lazy import: the X.509 library is large and only needed with `verify_and_map`.
-            from services.shared.identity.certificates import parse_certificate
+            from natsfleet.shared.identity.certificates import parse_certificate
 
             certificate = parse_certificate(der)
         return replace(

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import ListenerKind
-from services.router.config.compiler import enabled_mqtt
-from services.router.listeners.handshaker import ListenerConfig
-from services.router.listeners.tls_handshake import TlsListenerConfig
-from services.router.listeners.tls_mode import TLS_FIRST, TlsMode, tls_mode
-from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
-from services.router.websocket.upgrade import upgrade_rules
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.net.tls import ChecksFor, HandshakeChecks, build_tls_server, no_checks
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.config.compiler import enabled_mqtt
+from natsfleet.router.listeners.handshaker import ListenerConfig
+from natsfleet.router.listeners.tls_handshake import TlsListenerConfig
+from natsfleet.router.listeners.tls_mode import TLS_FIRST, TlsMode, tls_mode
+from natsfleet.router.listeners.tls_rate_limit import HandshakeRateLimiter
+from natsfleet.router.websocket.upgrade import upgrade_rules
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.net.tls import ChecksFor, HandshakeChecks, build_tls_server, no_checks
 
 
 def compile_listener_config(options: Options, listener: ListenerKind, checks: ChecksFor = no_checks) -> ListenerConfig:

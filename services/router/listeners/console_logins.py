@@ -7,13 +7,13 @@ import socket
 import msgspec
 import trio
 
-from services.router.listeners.client_listeners import ClientListeners
-from services.shared.config.options.node import Options
-from services.shared.net.tls import send_all
-from services.shared.role_link.console import LINE_BYTES_MAX, TIMEOUT_S, Verdict, Visitor, is_loopback
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.listeners.client_listeners import ClientListeners
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.net.tls import send_all
+from natsfleet.shared.role_link.console import LINE_BYTES_MAX, TIMEOUT_S, Verdict, Visitor, is_loopback
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
 def why_unreachable(visitor: Visitor, options: Options) -> str:

@@ -14,20 +14,20 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.connections.info import NONCE_ENTROPY_BYTES
-from services.router.connections.metadata import PendingClient, as_visitor
-from services.router.listeners.client_setup import ClientSetup
-from services.router.listeners.proxy_handshake import receive_proxy_header
-from services.router.listeners.proxy_protocol import ProxyHeaderError
-from services.router.listeners.tls_handshake import (
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind
+from natsfleet.router.connections.info import NONCE_ENTROPY_BYTES
+from natsfleet.router.connections.metadata import PendingClient, as_visitor
+from natsfleet.router.listeners.client_setup import ClientSetup
+from natsfleet.router.listeners.proxy_handshake import receive_proxy_header
+from natsfleet.router.listeners.proxy_protocol import ProxyHeaderError
+from natsfleet.router.listeners.tls_handshake import (
     HandshakeFailed,
     Plaintext,
     TlsEstablished,
     TlsListenerConfig,
     negotiate_tls,
 )
-from services.router.websocket.upgrade import (
+from natsfleet.router.websocket.upgrade import (
     NeedMore,
     UpgradeAccepted,
     UpgradeKind,
@@ -35,16 +35,16 @@ from services.router.websocket.upgrade import (
     UpgradeRejected,
     UpgradeRules,
 )
-from services.shared.engine.handover import WsOptions
-from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
-from services.shared.engine.native import TlsError, TlsSession
-from services.shared.identity.errors import CertificateError
-from services.shared.net.handshake_socket import HandshakeSocket
-from services.shared.net.tls import UNPINNED_TEXT, SecureStream, matches_pins, send_all
-from services.shared.role_link.console import Visitor, is_in, is_loopback
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.engine.handover import WsOptions
+from natsfleet.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
+from natsfleet.shared.engine.native import TlsError, TlsSession
+from natsfleet.shared.identity.errors import CertificateError
+from natsfleet.shared.net.handshake_socket import HandshakeSocket
+from natsfleet.shared.net.tls import UNPINNED_TEXT, SecureStream, matches_pins, send_all
+from natsfleet.shared.role_link.console import Visitor, is_in, is_loopback
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 READ_BYTES: Final = 4096
 DEFAULT_TIMEOUT_S: Final = 10.0
@@ -188,7 +188,7 @@ class Handshaker:
         websocket = _websocket_layer(outcome, max_payload_bytes=self.config.max_payload_bytes)
         if outcome.kind is UpgradeKind.LEAFNODE:
             # Lazy import: only needed for leafnodes over WebSocket.
-            from services.shared.net.layered_stream import LayeredStream
+            from natsfleet.shared.net.layered_stream import LayeredStream
 
             stream = LayeredStream(trio.socket.from_stdlib_socket(connection), tls=session)
             await self._setup.hand_over_leaf(stream, client, websocket)

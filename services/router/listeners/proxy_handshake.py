@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.router.listeners.proxy_protocol import Incomplete, ProxyHeader, ProxyHeaderError, parse_proxy_header
-from services.shared.net.handshake_socket import HandshakeSocket
-from services.shared.net.tls import READ_BYTES, send_all
+from natsfleet.router.listeners.proxy_protocol import Incomplete, ProxyHeader, ProxyHeaderError, parse_proxy_header
+from natsfleet.shared.net.handshake_socket import HandshakeSocket
+from natsfleet.shared.net.tls import READ_BYTES, send_all
 
 HEADER_TIMEOUT_S: Final = 5.0
 

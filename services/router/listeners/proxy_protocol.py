@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 LINE_BYTES_MAX: Final = 107
 """Maximum length of a v1 line, including CRLF."""

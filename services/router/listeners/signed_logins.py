@@ -10,16 +10,16 @@ from typing import Final
 
 import trio
 
-from services.router.auth.logins import Login
-from services.router.connections.connect_handler import ConnectHandler
-from services.router.listeners.accept import CHECKS_MAX, STARTS_MAX
-from services.shared.engine.native import ForwardingEngine
-from services.shared.identity.errors import ClaimsError
-from services.shared.net.turns import LoginQueue
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.logins import Login
+from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.router.listeners.accept import CHECKS_MAX, STARTS_MAX
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.net.turns import LoginQueue
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 LOGINS_MAX: Final = 3 * STARTS_MAX
 """Maximum number of logins in one iteration of the event loop. It keeps up with the handshakes of all client listeners."""
@@ -80,7 +80,7 @@ def _claims_system_account(login: Login) -> bool:
         user = directory.nkeys.get(options.nkey)
         return user is not None and user.account == directory.system_account
     # Lazy import: only needed in operator mode.
-    from services.shared.identity.jwt_validation import decode_unverified
+    from natsfleet.shared.identity.jwt_validation import decode_unverified
 
     try:
         claims = decode_unverified(options.jwt)

@@ -13,14 +13,14 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.listeners.proxy_handshake import receive_proxy_header
-from services.router.listeners.proxy_protocol import SourceAddress
-from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
-from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
-from services.shared.engine.native import TlsServer, TlsSession
-from services.shared.net.handshake_socket import HandshakeSocket
-from services.shared.net.layered_stream import allowance_s
-from services.shared.net.tls import (
+from natsfleet.router.listeners.proxy_handshake import receive_proxy_header
+from natsfleet.router.listeners.proxy_protocol import SourceAddress
+from natsfleet.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
+from natsfleet.router.listeners.tls_rate_limit import HandshakeRateLimiter
+from natsfleet.shared.engine.native import TlsServer, TlsSession
+from natsfleet.shared.net.handshake_socket import HandshakeSocket
+from natsfleet.shared.net.layered_stream import allowance_s
+from natsfleet.shared.net.tls import (
     NO_CHECKS,
     READ_BYTES,
     HandshakeChecks,
@@ -28,9 +28,9 @@ from services.shared.net.tls import (
     send_all,
     tls_handshake,
 )
-from services.shared.telemetry.log import Level
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.telemetry.log import Level
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 TIMEOUT_TEXT: Final = "TLS handshake timeout"
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.net.tls import HANDSHAKE_RECORD
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.net.tls import HANDSHAKE_RECORD
 
 
 class Step(Enum):

@@ -7,22 +7,22 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.router.monitoring.pages import accountz, accstatz, connz, subsz
-from services.router.monitoring.pages.accountz import AccountzOptions
-from services.router.monitoring.pages.accstatz import AccountStatzOptions
-from services.router.monitoring.pages.listeners import ActiveConfig
-from services.router.monitoring.pages.subsz import SubszOptions
-from services.router.monitoring.sources import MonitoringSources
-from services.shared.accounts.registry import jetstream_limits_by_account
-from services.shared.config.import_validation import AccountExports
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import ServiceLatency
-from services.shared.engine.views import AccountView, SubscriptionPage
-from services.shared.process.steps import Steps
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
-from services.shared.system.server_info import ServerBlock
-from services.shared.wire.times import rfc3339
+from natsfleet.router.monitoring.pages import accountz, accstatz, connz, subsz
+from natsfleet.router.monitoring.pages.accountz import AccountzOptions
+from natsfleet.router.monitoring.pages.accstatz import AccountStatzOptions
+from natsfleet.router.monitoring.pages.listeners import ActiveConfig
+from natsfleet.router.monitoring.pages.subsz import SubszOptions
+from natsfleet.router.monitoring.sources import MonitoringSources
+from natsfleet.shared.accounts.registry import jetstream_limits_by_account
+from natsfleet.shared.config.import_validation import AccountExports
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.imports_exports import ServiceLatency
+from natsfleet.shared.engine.views import AccountView, SubscriptionPage
+from natsfleet.shared.process.steps import Steps
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
+from natsfleet.shared.system.server_info import ServerBlock
+from natsfleet.shared.wire.times import rfc3339
 
 GLOBAL_ACCOUNT: Final = "$G"
 ALL_ACCOUNTS: Final = "PING"

@@ -8,21 +8,21 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from services.router.connections.info_updates import encode_info_update
-from services.router.monitoring.pages import connz
-from services.router.monitoring.pages.certificates import CertificateInfo, render_certificates
-from services.router.monitoring.pages.connz import ConnzOptions, Row
-from services.router.monitoring.pages.subsz import SubscriptionLists, render_subscriptions
-from services.router.monitoring.pages.user_info import UserInfo, user_info
-from services.router.monitoring.sources import MonitoringSources
-from services.shared.engine.views import ConnectionView, SubscriptionView
-from services.shared.process.steps import Steps, convert_in_steps, map_in_steps
-from services.shared.subjects.tokens import overlap
-from services.shared.system.reports import Rates
-from services.shared.system.requests import DONE, Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.go_json.fields import Uint64
-from services.shared.wire.times import SECOND_NS
+from natsfleet.router.connections.info_updates import encode_info_update
+from natsfleet.router.monitoring.pages import connz
+from natsfleet.router.monitoring.pages.certificates import CertificateInfo, render_certificates
+from natsfleet.router.monitoring.pages.connz import ConnzOptions, Row
+from natsfleet.router.monitoring.pages.subsz import SubscriptionLists, render_subscriptions
+from natsfleet.router.monitoring.pages.user_info import UserInfo, user_info
+from natsfleet.router.monitoring.sources import MonitoringSources
+from natsfleet.shared.engine.views import ConnectionView, SubscriptionView
+from natsfleet.shared.process.steps import Steps, convert_in_steps, map_in_steps
+from natsfleet.shared.subjects.tokens import overlap
+from natsfleet.shared.system.reports import Rates
+from natsfleet.shared.system.requests import DONE, Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.go_json.fields import Uint64
+from natsfleet.shared.wire.times import SECOND_NS
 
 INTERVAL_MIN_NS: Final = SECOND_NS
 INTERVAL_MAX_NS: Final = 60 * SECOND_NS

@@ -10,8 +10,8 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from services.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
-from services.shared.system.reports import Harm, LoginFailures
+from natsfleet.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
+from natsfleet.shared.system.reports import Harm, LoginFailures
 
 T = TypeVar("T")
 

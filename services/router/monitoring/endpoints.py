@@ -8,29 +8,29 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import ListenerKind
-from services.router.monitoring.account_endpoints import AccountEndpoints
-from services.router.monitoring.connection_endpoints import ConnectionEndpoints
-from services.router.monitoring.explain.endpoints import ExplainEndpoints
-from services.router.monitoring.pages import gatewayz, leafz, nodez, process, routez, varz
-from services.router.monitoring.pages.certificates import certificate_expiries
-from services.router.monitoring.pages.connz import Clock
-from services.router.monitoring.pages.gatewayz import GatewayzOptions
-from services.router.monitoring.pages.leafz import LeafzOptions
-from services.router.monitoring.pages.listeners import ActiveConfig, gateway_block
-from services.router.monitoring.pages.process import DisabledJsz, ExpvarzOptions, IpqueueszOptions, Profilez
-from services.router.monitoring.pages.routez import RoutezOptions
-from services.router.monitoring.pages.varz import VarzOptions
-from services.router.monitoring.sources import MonitoringSources, ProfilezOptions
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.node import Options
-from services.shared.engine.views import SubscriptionView
-from services.shared.identity.permissions import Permissions
-from services.shared.linux.process import usable_cores
-from services.shared.linux.usage import NodeUsage, core_count
-from services.shared.process.role_plan import RolePlan
-from services.shared.process.steps import Steps
-from services.shared.system.healthz import (
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.monitoring.account_endpoints import AccountEndpoints
+from natsfleet.router.monitoring.connection_endpoints import ConnectionEndpoints
+from natsfleet.router.monitoring.explain.endpoints import ExplainEndpoints
+from natsfleet.router.monitoring.pages import gatewayz, leafz, nodez, process, routez, varz
+from natsfleet.router.monitoring.pages.certificates import certificate_expiries
+from natsfleet.router.monitoring.pages.connz import Clock
+from natsfleet.router.monitoring.pages.gatewayz import GatewayzOptions
+from natsfleet.router.monitoring.pages.leafz import LeafzOptions
+from natsfleet.router.monitoring.pages.listeners import ActiveConfig, gateway_block
+from natsfleet.router.monitoring.pages.process import DisabledJsz, ExpvarzOptions, IpqueueszOptions, Profilez
+from natsfleet.router.monitoring.pages.routez import RoutezOptions
+from natsfleet.router.monitoring.pages.varz import VarzOptions
+from natsfleet.router.monitoring.sources import MonitoringSources, ProfilezOptions
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.views import SubscriptionView
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.linux.process import usable_cores
+from natsfleet.shared.linux.usage import NodeUsage, core_count
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.steps import Steps
+from natsfleet.shared.system.healthz import (
     Healthz,
     HealthzOptions,
     build_healthz,
@@ -38,9 +38,9 @@ from services.shared.system.healthz import (
     check_options,
     check_routers,
 )
-from services.shared.system.jetstream_status import JszOptions, RaftzOptions
-from services.shared.system.reports import RouterReport
-from services.shared.system.requests import (
+from natsfleet.shared.system.jetstream_status import JszOptions, RaftzOptions
+from natsfleet.shared.system.reports import RouterReport
+from natsfleet.shared.system.requests import (
     Endpoint,
     EndpointError,
     EndpointTable,
@@ -49,12 +49,12 @@ from services.shared.system.requests import (
     RequestOptions,
     SystemServices,
 )
-from services.shared.system.server_info import server_info
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.system.server_info import server_info
+from natsfleet.shared.wire.times import rfc3339
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-    from services.shared.cluster.routes.peer import Peer
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.routes.peer import Peer
 
 
 class Idz(Struct, frozen=True):

@@ -8,31 +8,31 @@ from typing import TYPE_CHECKING
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.counts import ConnectionCounts
-from services.router.connections.history import ClosedRing, RecentFailures
-from services.router.connections.metadata import (
+from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.router.connections.counts import ConnectionCounts
+from natsfleet.router.connections.history import ClosedRing, RecentFailures
+from natsfleet.router.connections.metadata import (
     ConnectionMetadata,
     client_from_accept,
     decode_metadata,
     pending_metadata,
 )
-from services.router.monitoring.counters import Counters, add_counters
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.views import AccountView, ConnectionView, Totals
-from services.shared.process.control import ReloadRejections
-from services.shared.process.steps import Steps, convert_in_steps
-from services.shared.process.usage_reports import ReportedUsage
-from services.shared.system.jetstream_status import JetStreamSummary
-from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps, UnreachableIssuer
-from services.shared.system.requests import Requester, RequestOptions
-from services.shared.wire.go_json.fields import Duration
+from natsfleet.router.monitoring.counters import Counters, add_counters
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.views import AccountView, ConnectionView, Totals
+from natsfleet.shared.process.control import ReloadRejections
+from natsfleet.shared.process.steps import Steps, convert_in_steps
+from natsfleet.shared.process.usage_reports import ReportedUsage
+from natsfleet.shared.system.jetstream_status import JetStreamSummary
+from natsfleet.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, Harm, LongSteps, UnreachableIssuer
+from natsfleet.shared.system.requests import Requester, RequestOptions
+from natsfleet.shared.wire.go_json.fields import Duration
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.registry import LeafPeer
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-    from services.shared.cluster.routes.peer import Peer
+    from natsfleet.router.leafnodes.registry import LeafPeer
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.routes.peer import Peer
 
 
 class ProfilezOptions(RequestOptions, frozen=True, kw_only=True):

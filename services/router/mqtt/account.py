@@ -8,20 +8,20 @@ from typing import Final
 
 import trio
 
-from services.router.jetstream.client import StoreError
-from services.router.mqtt.client import Client
-from services.router.mqtt.clock import ClockCheck
-from services.router.mqtt.consumers import Consumers
-from services.router.mqtt.ownership import Ownership, SessionLocks
-from services.router.mqtt.records import State
-from services.router.mqtt.settings import Settings
-from services.router.mqtt.store import SessionStore
-from services.router.mqtt.streams import open_streams
-from services.router.mqtt.sweeper import Sweeper
-from services.shared.engine.native import MqttEngine
-from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.quote import quote
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.mqtt.client import Client
+from natsfleet.router.mqtt.clock import ClockCheck
+from natsfleet.router.mqtt.consumers import Consumers
+from natsfleet.router.mqtt.ownership import Ownership, SessionLocks
+from natsfleet.router.mqtt.records import State
+from natsfleet.router.mqtt.settings import Settings
+from natsfleet.router.mqtt.store import SessionStore
+from natsfleet.router.mqtt.streams import open_streams
+from natsfleet.router.mqtt.sweeper import Sweeper
+from natsfleet.shared.engine.native import MqttEngine
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.quote import quote
 
 WARNING_INTERVAL_S: Final = 60.0
 

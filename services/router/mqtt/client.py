@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.router.jetstream.client import JetStreamClient, StoreError
-from services.router.mqtt.settings import Settings
-from services.shared.engine.native import MqttEngine
+from natsfleet.router.jetstream.client import JetStreamClient, StoreError
+from natsfleet.router.mqtt.settings import Settings
+from natsfleet.shared.engine.native import MqttEngine
 
 RESPONSE_TAG: Final = 1 << 48
 """The first of the tags of MQTT's internal subscriptions."""

@@ -11,13 +11,13 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from services.router.jetstream.client import StoreError
-from services.router.mqtt.client import Client
-from services.router.mqtt.streams import SESSIONS
-from services.router.mqtt.sweeper import Sweeper
-from services.shared.engine.native import MqttEngine
-from services.shared.process.wall_clock import WALL_CLOCK
-from services.shared.wire.times import parse_rfc3339_ns
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.mqtt.client import Client
+from natsfleet.router.mqtt.streams import SESSIONS
+from natsfleet.router.mqtt.sweeper import Sweeper
+from natsfleet.shared.engine.native import MqttEngine
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
+from natsfleet.shared.wire.times import parse_rfc3339_ns
 
 INTERVAL_S: Final = 10.0
 

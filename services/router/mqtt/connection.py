@@ -9,15 +9,15 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.jetstream.client import RejectedError, StoreError
-from services.router.mqtt.account import Account
-from services.router.mqtt.client import ConflictError
-from services.router.mqtt.consumers import session_token
-from services.router.mqtt.ownership import Lease, wall_ms
-from services.router.mqtt.records import digest
-from services.router.mqtt.store import IN_FLIGHT
-from services.router.mqtt.subscriptions import SessionSubscriptions
-from services.shared.engine.mqtt import (
+from natsfleet.router.jetstream.client import RejectedError, StoreError
+from natsfleet.router.mqtt.account import Account
+from natsfleet.router.mqtt.client import ConflictError
+from natsfleet.router.mqtt.consumers import session_token
+from natsfleet.router.mqtt.ownership import Lease, wall_ms
+from natsfleet.router.mqtt.records import digest
+from natsfleet.router.mqtt.store import IN_FLIGHT
+from natsfleet.router.mqtt.subscriptions import SessionSubscriptions
+from natsfleet.shared.engine.mqtt import (
     MemberRightsChanged,
     MembersRequested,
     MqttEvent,
@@ -30,11 +30,11 @@ from services.shared.engine.mqtt import (
     SubscriptionsDrained,
     UnsubscribeReceived,
 )
-from services.shared.engine.native import ForwardingEngine, MqttEngine
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.engine.native import ForwardingEngine, MqttEngine
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 RELEASE_PAUSE_S: Final = 1.0
 UNCLAIMED_S: Final = 60.0

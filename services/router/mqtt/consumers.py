@@ -11,14 +11,14 @@ from typing import Final
 
 import msgspec
 
-from services.router.jetstream.client import RejectedError
-from services.router.mqtt.client import Client
-from services.router.mqtt.records import Member, Subscription, decode_member, digest
-from services.router.mqtt.store import MEMBERS, Fence, SessionStore
-from services.router.mqtt.streams import MESSAGES
-from services.shared.engine.mqtt import RequestedSubscription
-from services.shared.net.jetstream import ConsumerInfo
-from services.shared.wire.mqtt import MQTT_MESSAGES_PREFIX
+from natsfleet.router.jetstream.client import RejectedError
+from natsfleet.router.mqtt.client import Client
+from natsfleet.router.mqtt.records import Member, Subscription, decode_member, digest
+from natsfleet.router.mqtt.store import MEMBERS, Fence, SessionStore
+from natsfleet.router.mqtt.streams import MESSAGES
+from natsfleet.shared.engine.mqtt import RequestedSubscription
+from natsfleet.shared.net.jetstream import ConsumerInfo
+from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_PREFIX
 
 SHARED_PREFIX: Final = "shared_"
 _QOS_BITS: Final = 0x03

@@ -12,14 +12,14 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.jetstream.client import RejectedError
-from services.router.mqtt.client import Client, ConflictError
-from services.router.mqtt.consumers import Consumers
-from services.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
-from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
-from services.shared.engine.mqtt import SessionRequest
-from services.shared.process.ticks import deadline_after
-from services.shared.process.wall_clock import WALL_CLOCK
+from natsfleet.router.jetstream.client import RejectedError
+from natsfleet.router.mqtt.client import Client, ConflictError
+from natsfleet.router.mqtt.consumers import Consumers
+from natsfleet.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
+from natsfleet.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
+from natsfleet.shared.engine.mqtt import SessionRequest
+from natsfleet.shared.process.ticks import deadline_after
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 
 CLAIM_ATTEMPTS: Final = 10
 NEW_SESSIONS_MIN: Final = 8

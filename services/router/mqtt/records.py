@@ -7,9 +7,9 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 
-from services.router.jetstream.client import StoreError
-from services.shared.engine.mqtt import Grant
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.shared.engine.mqtt import Grant
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 FORMAT: Final = 1
 NEVER_EXPIRES: Final = 0xFFFF_FFFF

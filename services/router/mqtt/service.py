@@ -11,28 +11,28 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from services.router.jetstream.client import StoreError
-from services.router.lifecycle.core import RouterCore
-from services.router.mqtt.account import Account
-from services.router.mqtt.client import RESPONSE_TAG
-from services.router.mqtt.clock import share_wall_clock
-from services.router.mqtt.connection import Connection, ConsumerDeleted, Context
-from services.router.mqtt.consumers import SHARED_PREFIX, session_of
-from services.router.mqtt.ownership import router_subject
-from services.router.mqtt.records import State
-from services.router.mqtt.settings import compile_settings
-from services.router.mqtt.streams import MESSAGES, STREAMS, has_streams
-from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery, MqttStep
-from services.shared.engine.messages import Message
-from services.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
-from services.shared.engine.native import MqttEngine
-from services.shared.net.replies import PendingRequests
-from services.shared.telemetry.boundary import Boundary
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.mqtt.account import Account
+from natsfleet.router.mqtt.client import RESPONSE_TAG
+from natsfleet.router.mqtt.clock import share_wall_clock
+from natsfleet.router.mqtt.connection import Connection, ConsumerDeleted, Context
+from natsfleet.router.mqtt.consumers import SHARED_PREFIX, session_of
+from natsfleet.router.mqtt.ownership import router_subject
+from natsfleet.router.mqtt.records import State
+from natsfleet.router.mqtt.settings import compile_settings
+from natsfleet.router.mqtt.streams import MESSAGES, STREAMS, has_streams
+from natsfleet.shared.config.options.listeners import MqttOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.events import Delivery, MqttStep
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
+from natsfleet.shared.engine.native import MqttEngine
+from natsfleet.shared.net.replies import PendingRequests
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 CLOCK_INTERVAL_S: Final = 10.0
 DISCOVERY_INTERVAL_S: Final = 4.0

@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options
-from services.shared.config.units import SECOND
+from natsfleet.shared.config.options.listeners import MqttOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.units import SECOND
 
 ACK_WAIT_NS: Final = 30 * SECOND
 TIMEOUT_NS: Final = 5 * SECOND

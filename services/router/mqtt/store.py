@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from services.router.jetstream.client import RejectedError
-from services.router.jetstream.records import CONFLICTS, RecordReader
-from services.router.mqtt.client import Client, ConflictError
-from services.router.mqtt.streams import SESSIONS
-from services.shared.wire.lines import encode_line
+from natsfleet.router.jetstream.client import RejectedError
+from natsfleet.router.jetstream.records import CONFLICTS, RecordReader
+from natsfleet.router.mqtt.client import Client, ConflictError
+from natsfleet.router.mqtt.streams import SESSIONS
+from natsfleet.shared.wire.lines import encode_line
 
 STATE: Final = "state."
 SUBSCRIPTIONS: Final = "subscriptions."

@@ -7,14 +7,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.router.jetstream.client import RejectedError, StoreError
-from services.router.mqtt.client import Client
-from services.shared.config.units import SECOND
-from services.shared.net.jetstream import StreamInfo
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.mqtt import MQTT_MESSAGES_PREFIX, MQTT_MESSAGES_STREAM, MQTT_RETAINED_PREFIX
-from services.shared.wire.quote import quote
+from natsfleet.router.jetstream.client import RejectedError, StoreError
+from natsfleet.router.mqtt.client import Client
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_PREFIX, MQTT_MESSAGES_STREAM, MQTT_RETAINED_PREFIX
+from natsfleet.shared.wire.quote import quote
 
 MESSAGES: Final = MQTT_MESSAGES_STREAM
 RETAINED: Final = "$MQTT_rmsgs"

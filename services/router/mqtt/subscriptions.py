@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from services.router.jetstream.client import RejectedError
-from services.router.mqtt.consumers import Consumers, has_consumer
-from services.router.mqtt.ownership import Lease
-from services.router.mqtt.records import FORMAT, Subscription, SubscriptionList
-from services.router.mqtt.store import SUBSCRIPTIONS, SessionStore
-from services.shared.engine.mqtt import RequestedSubscription
+from natsfleet.router.jetstream.client import RejectedError
+from natsfleet.router.mqtt.consumers import Consumers, has_consumer
+from natsfleet.router.mqtt.ownership import Lease
+from natsfleet.router.mqtt.records import FORMAT, Subscription, SubscriptionList
+from natsfleet.router.mqtt.store import SUBSCRIPTIONS, SessionStore
+from natsfleet.shared.engine.mqtt import RequestedSubscription
 
 
 class SessionSubscriptions:

@@ -11,14 +11,14 @@ from typing import Final
 
 import trio
 
-from services.router.jetstream.client import StoreError
-from services.router.jetstream.records import Record
-from services.router.mqtt.client import Client, ConflictError
-from services.router.mqtt.ownership import NotDue, Ownership, SessionLocks, find_deadline, router_subject
-from services.router.mqtt.records import State, decode_record
-from services.router.mqtt.store import STATE, SessionStore
-from services.shared.telemetry.boundary import Boundary, report_internal_error
-from services.shared.telemetry.log import Logger
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.jetstream.records import Record
+from natsfleet.router.mqtt.client import Client, ConflictError
+from natsfleet.router.mqtt.ownership import NotDue, Ownership, SessionLocks, find_deadline, router_subject
+from natsfleet.router.mqtt.records import State, decode_record
+from natsfleet.router.mqtt.store import STATE, SessionStore
+from natsfleet.shared.telemetry.boundary import Boundary, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
 
 INTERVAL_S: Final = 4.0
 PAUSE_MIN_S: Final = 0.05

@@ -14,11 +14,11 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec import Struct
 
-from services.router.ocsp.responses import CertificateInfo, Response, Status
-from services.shared.config.options.tls import OcspCacheOptions
-from services.shared.engine.native import S2Error, S2Session
-from services.shared.files.atomic_write import write_atomically
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
+from natsfleet.router.ocsp.responses import CertificateInfo, Response, Status
+from natsfleet.shared.config.options.tls import OcspCacheOptions
+from natsfleet.shared.engine.native import S2Error, S2Session
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 
 FILE_NAME: Final = "cache.json"
 ENTRIES_MAX: Final = 100_000

@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING, ClassVar, TypeAlias
 import trio
 from msgspec import Struct
 
-from services.router.ocsp.cache import CacheEntry, CacheStatistics, ResponseCache, load_entries, save_changes
-from services.router.ocsp.peers import Finding, PeerChecker
-from services.router.ocsp.rechecks import RETRY_NS, Peer, Rechecks
-from services.router.ocsp.responders import Responders
-from services.router.ocsp.responses import ChainLink, OcspError, describe
-from services.router.ocsp.settings import OcspSettings, StapleKey, StapleSettings
-from services.router.ocsp.stapler import Stapler
-from services.shared.config.options.tls import OcspCacheOptions, OcspPeerOptions, TlsOptions
-from services.shared.engine.native import ForwardingEngine, TlsError, TlsServer, TlsSession
-from services.shared.net.tls import LinkKind, TlsHandshakeError
-from services.shared.telemetry.log import Logger
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.router.ocsp.cache import CacheEntry, CacheStatistics, ResponseCache, load_entries, save_changes
+from natsfleet.router.ocsp.peers import Finding, PeerChecker
+from natsfleet.router.ocsp.rechecks import RETRY_NS, Peer, Rechecks
+from natsfleet.router.ocsp.responders import Responders
+from natsfleet.router.ocsp.responses import ChainLink, OcspError, describe
+from natsfleet.router.ocsp.settings import OcspSettings, StapleKey, StapleSettings
+from natsfleet.router.ocsp.stapler import Stapler
+from natsfleet.shared.config.options.tls import OcspCacheOptions, OcspPeerOptions, TlsOptions
+from natsfleet.shared.engine.native import ForwardingEngine, TlsError, TlsServer, TlsSession
+from natsfleet.shared.net.tls import LinkKind, TlsHandshakeError
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
 if TYPE_CHECKING:
-    from services.router.ocsp.responses import CertificateInfo
+    from natsfleet.router.ocsp.responses import CertificateInfo
 
 
 class LinkInvalid(Struct, frozen=True, kw_only=True):

@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 import trio
 
-from services.router.ocsp.cache import ResponseCache
-from services.router.ocsp.responders import Responders
-from services.router.ocsp.responses import ChainLink, DelegationError, OcspError, Response
-from services.shared.config.options.tls import OcspPeerOptions
-from services.shared.telemetry.log import Logger
+from natsfleet.router.ocsp.cache import ResponseCache
+from natsfleet.router.ocsp.responders import Responders
+from natsfleet.router.ocsp.responses import ChainLink, DelegationError, OcspError, Response
+from natsfleet.shared.config.options.tls import OcspPeerOptions
+from natsfleet.shared.telemetry.log import Logger
 
 
 class Finding(NamedTuple):

@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.shared.config.options.tls import OcspPeerOptions
-from services.shared.config.units import SECOND
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.tls import LinkKind
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.config.options.tls import OcspPeerOptions
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.tls import LinkKind
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 RETRY_NS: Final = 60 * SECOND
 """The time until the next check of a peer about which no responder has said anything."""

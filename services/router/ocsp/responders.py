@@ -9,8 +9,8 @@ from urllib.parse import quote
 import httpx
 import trio
 
-from services.router.ocsp.responses import OcspError
-from services.shared.net.https import describe_http_error
+from natsfleet.router.ocsp.responses import OcspError
+from natsfleet.shared.net.https import describe_http_error
 
 RESPONSE_BYTES_MAX: Final = 60_000
 """A staple must fit into one TLS extension."""

@@ -17,9 +17,9 @@ from cryptography.x509 import ocsp
 from cryptography.x509.oid import AuthorityInformationAccessOID, ExtendedKeyUsageOID
 from msgspec import Struct
 
-from services.shared.config.options.tls import OcspPeerOptions
-from services.shared.config.units import SECOND
-from services.shared.identity.certificates import format_name, malformed_errors, with_readable_names
+from natsfleet.shared.config.options.tls import OcspPeerOptions
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.identity.certificates import format_name, malformed_errors, with_readable_names
 
 Status: TypeAlias = Literal["good", "revoked", "unknown"]
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 from msgspec import Struct, to_builtins
 
-from services.router.ocsp.settings import OcspSettings, compile_ocsp
-from services.shared.config.options.node import Options
-from services.shared.telemetry.log import Logger
+from natsfleet.router.ocsp.settings import OcspSettings, compile_ocsp
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.ocsp.checks import OcspChecks, OcspEvent
-    from services.shared.config.options.tls import TlsOptions
-    from services.shared.engine.native import ForwardingEngine, TlsServer, TlsSession
-    from services.shared.net.tls import HandshakeChecks, LinkKind
+    from natsfleet.router.ocsp.checks import OcspChecks, OcspEvent
+    from natsfleet.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.engine.native import ForwardingEngine, TlsServer, TlsSession
+    from natsfleet.shared.net.tls import HandshakeChecks, LinkKind
 
 
 class PublishAdvisory(Protocol):
@@ -60,7 +60,7 @@ class OcspService:
         for warning in settings.warnings:
             self._log.warn(warning)
         if self.active is None and (settings.staples or settings.cache is not None):
-            from services.router.ocsp.checks import OcspChecks
+            from natsfleet.router.ocsp.checks import OcspChecks
 
             self.active = OcspChecks(
                 self._nursery, self._engine, publish=self._publish_event, fail=self._fail, log=self._log

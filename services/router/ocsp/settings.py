@@ -8,10 +8,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions, TlsOptions
-from services.shared.net.tls import LinkKind
-from services.shared.net.tls_files import load_chain, load_roots
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions, TlsOptions
+from natsfleet.shared.net.tls import LinkKind
+from natsfleet.shared.net.tls_files import load_chain, load_roots
 
 _TLS_FEATURE_OID: Final = bytes.fromhex("06082b06010505070118")
 
@@ -132,13 +132,13 @@ def _check_peer_options(block: TlsBlock) -> None:
 def _must_staple(leaf: bytes) -> bool:
     if _TLS_FEATURE_OID not in leaf:
         return False
-    from services.router.ocsp.responses import must_staple
+    from natsfleet.router.ocsp.responses import must_staple
 
     return must_staple(leaf)
 
 
 def _issuer(leaf: bytes, candidates: list[bytes], *, cert_file: str, urls: tuple[str, ...]) -> bytes:
-    from services.router.ocsp.responses import ChainLink, find_issuer
+    from natsfleet.router.ocsp.responses import ChainLink, find_issuer
 
     issuer = find_issuer(leaf, candidates)
     if issuer is None:

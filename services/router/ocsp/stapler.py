@@ -11,14 +11,14 @@ from typing import Final
 
 import trio
 
-from services.router.ocsp.responders import Responders
-from services.router.ocsp.responses import ChainLink, OcspError, Response
-from services.router.ocsp.settings import StapleSettings
-from services.shared.config.units import SECOND
-from services.shared.files.atomic_write import write_atomically
-from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.times import format_go_duration, rfc3339
+from natsfleet.router.ocsp.responders import Responders
+from natsfleet.router.ocsp.responses import ChainLink, OcspError, Response
+from natsfleet.router.ocsp.settings import StapleSettings
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.times import format_go_duration, rfc3339
 
 REQUEST_TIMEOUT_NS: Final = 30 * SECOND
 REFRESH_MIN_NS: Final = SECOND

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.shared.engine.native import ForwardingEngine
-from services.shared.role_link.info import HubRefusal, JetStreamInfo, RemoteCluster, RouterInfo, info_line
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.role_link.info import HubRefusal, JetStreamInfo, RemoteCluster, RouterInfo, info_line
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-    from services.shared.cluster.routes.mesh import Mesh
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.routes.mesh import Mesh
 
 
 def expected_nodes(configured: Collection[str], reached: Mapping[str, str], *, jetstream: Mapping[str, bool]) -> int:

@@ -14,19 +14,19 @@ from typing import Final, Protocol
 
 import trio
 
-from services.shared.engine.handover import ConnKind
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.raft_handover import RAFT_ROLE
-from services.shared.process.maintenance import LINK_ROLE
-from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE, RolePlan
-from services.shared.role_link.console import CONSOLE_ROLE
-from services.shared.role_link.dialer import REDIAL_S, LinkDialer
-from services.shared.role_link.fd_passing import RENDEZVOUS, receive_links, sibling_rendezvous
-from services.shared.role_link.info import FIRST_LINK_CID, link_handover
-from services.shared.role_link.trio_dialer import dial_router
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.engine.handover import ConnKind
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.raft_handover import RAFT_ROLE
+from natsfleet.shared.process.maintenance import LINK_ROLE
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE, RolePlan
+from natsfleet.shared.role_link.console import CONSOLE_ROLE
+from natsfleet.shared.role_link.dialer import REDIAL_S, LinkDialer
+from natsfleet.shared.role_link.fd_passing import RENDEZVOUS, receive_links, sibling_rendezvous
+from natsfleet.shared.role_link.info import FIRST_LINK_CID, link_handover
+from natsfleet.shared.role_link.trio_dialer import dial_router
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 HANDSHAKES_MAX: Final = 16
 """Maximum concurrent handshakes with separately started roles. Each uses a thread."""
@@ -115,7 +115,7 @@ class RoleLinks:
     # Separately started roles.
 
     async def _listen(self, fail: Callable[[str], None]) -> None:
-        from services.shared.role_link import handshake  # Lazy import: rarely used.
+        from natsfleet.shared.role_link import handshake  # Lazy import: rarely used.
 
         options = self._plan.options.fleet.role_link
         address = options.listen or handshake.router_address(self._plan.options)

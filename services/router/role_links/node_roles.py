@@ -7,24 +7,24 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from services.router.lifecycle.shutdown import wait_until
-from services.router.role_links.links import RoleLinks
-from services.router.system.service import SystemService
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.config.options.node import Options, needs_resolver_role
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.control import ControlChannel
-from services.shared.process.role_plan import ROUTER_ROLE, RolePlan
-from services.shared.telemetry.log import Logger
+from natsfleet.router.lifecycle.shutdown import wait_until
+from natsfleet.router.role_links.links import RoleLinks
+from natsfleet.router.system.service import SystemService
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.config.options.node import Options, needs_resolver_role
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.control import ControlChannel
+from natsfleet.shared.process.role_plan import ROUTER_ROLE, RolePlan
+from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.connector import RemoteOutages
-    from services.router.leafnodes.shared_domain import SharedDomain
-    from services.router.monitoring.routers.siblings import Siblings
-    from services.router.role_links.jetstream_link import JetStreamLink
-    from services.shared.accounts.jwt_relay import AccountRelay
-    from services.shared.cluster.gateways.service import GatewayService
-    from services.shared.cluster.routes.service import RouteService
+    from natsfleet.router.leafnodes.connector import RemoteOutages
+    from natsfleet.router.leafnodes.shared_domain import SharedDomain
+    from natsfleet.router.monitoring.routers.siblings import Siblings
+    from natsfleet.router.role_links.jetstream_link import JetStreamLink
+    from natsfleet.shared.accounts.jwt_relay import AccountRelay
+    from natsfleet.shared.cluster.gateways.service import GatewayService
+    from natsfleet.shared.cluster.routes.service import RouteService
 
 SIBLING_TIMEOUT_S: Final = 1.5
 """How long a router that stops waits for the node's other routers."""
@@ -54,12 +54,12 @@ class NodeRoles:
         self.resolver: AccountRelay | None = None
         """Set if the resolver is started separately."""
         if plan.options.jetstream is not None and plan.router_number == 1:
-            from services.router.role_links.jetstream_link import JetStreamLink
+            from natsfleet.router.role_links.jetstream_link import JetStreamLink
 
             self._jetstream = JetStreamLink(engine, routes=self._routes, on_deferral=self._defer)
             self.links.handlers["jetstream"] = self._jetstream
         if plan.is_separate and needs_resolver_role(plan.options) and channel is not None:
-            from services.shared.accounts.jwt_relay import AccountRelay
+            from natsfleet.shared.accounts.jwt_relay import AccountRelay
 
             self.resolver = AccountRelay(plan, channel, engine, account=account)
 
@@ -67,7 +67,7 @@ class NodeRoles:
         self, nursery: trio.Nursery, system: SystemService, on_cluster: Callable[[AdvertisedCluster], None]
     ) -> None:
         """Share monitoring data and the advertised cluster with the node's other routers."""
-        from services.router.monitoring.routers.siblings import Siblings
+        from natsfleet.router.monitoring.routers.siblings import Siblings
 
         self._siblings = Siblings(self._engine, report=system.report, on_cluster=on_cluster, log=self._log)
         self._siblings.on_api_forwarding = self.on_api_forwarding

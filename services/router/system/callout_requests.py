@@ -13,22 +13,22 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec.structs import replace
 
-from services.router.auth.callout.subjects import INBOX_PREFIX, REQUEST_SUBJECT
-from services.router.auth.login_waits import AccountLookup
-from services.router.auth.result import Authorized, Delegate, Rejected
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.live_config import LiveConfig
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
-from services.shared.net.replies import PendingRequests
-from services.shared.process.role_plan import Identity
-from services.shared.telemetry.release import COMPATIBLE_RELEASE
-from services.shared.wire.quote import quote
+from natsfleet.router.auth.callout.subjects import INBOX_PREFIX, REQUEST_SUBJECT
+from natsfleet.router.auth.login_waits import AccountLookup
+from natsfleet.router.auth.result import Authorized, Delegate, Rejected
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
+from natsfleet.shared.net.replies import PendingRequests
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.router.auth.callout.response import SentRequest
+    from natsfleet.router.auth.callout.response import SentRequest
 
 PENDING_MAX: Final = 10_000
 """The number of logins that may wait for the service of one account."""
@@ -66,7 +66,7 @@ class CalloutRequests:
 
     async def decide(self, login: Delegate) -> Authorized | Rejected:
         """Ask the service about a login and return the final result."""
-        from services.router.auth.callout.response import refuse
+        from natsfleet.router.auth.callout.response import refuse
 
         if login.account not in self._config.directory.accounts:
             return refuse(login, f"No valid account {quote(login.account)} for auth callout request: account missing")
@@ -87,7 +87,7 @@ class CalloutRequests:
         return True
 
     async def _ask(self, login: Delegate, queue: _AccountQueue) -> Authorized | Rejected:
-        from services.router.auth.callout.response import NeedsAccount, decide_login, refuse
+        from natsfleet.router.auth.callout.response import NeedsAccount, decide_login, refuse
 
         inbox = f"{queue.inbox}.{os.urandom(_TOKEN_BYTES).hex()}".encode()
         try:
@@ -110,8 +110,8 @@ class CalloutRequests:
 
     def _send(self, login: Delegate, *, account: int, inbox: bytes) -> SentRequest:
         """Publish a request. Raise NkeyError if the service's xkey is unusable."""
-        from services.router.auth.callout.response import SentRequest
-        from services.shared.identity.sealing import NONCE_BYTES, shared_sealer
+        from natsfleet.router.auth.callout.response import SentRequest
+        from natsfleet.shared.identity.sealing import NONCE_BYTES, shared_sealer
 
         sealer = shared_sealer(seed=self._identity.xkey_seed, peer=login.xkey) if login.xkey else None
         user_nkey = public_key(generate(KeyKind.USER, entropy=os.urandom(RAW_BYTES)))
@@ -125,8 +125,8 @@ class CalloutRequests:
         return request
 
     def _encode(self, request: SentRequest) -> bytes:
-        from services.router.auth.callout.request import RequestingServer, encode_request
-        from services.router.system.client_certificates import client_chain
+        from natsfleet.router.auth.callout.request import RequestingServer, encode_request
+        from natsfleet.router.system.client_certificates import client_chain
 
         identity, options, context = self._identity, self._config.options, request.login.context
         server = RequestingServer(

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.options.node import LogOptions
-from services.shared.engine.messages import Message
-from services.shared.engine.native import ForwardingEngine
-from services.shared.telemetry.log import Logger
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.options.node import LogOptions
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.quote import quote
 
 PREFIX: Final = "SYSTEM - <<-"
 _BLOCK_END_BYTES: Final = 4

@@ -9,13 +9,13 @@ from __future__ import annotations
 import ssl
 from functools import lru_cache
 
-from services.router.auth.directory import ConnectionType
-from services.router.auth.result import AuthContext
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.native import ForwardingEngine, TlsError
-from services.shared.net.tls import build_tls_server
-from services.shared.telemetry.log import Logger
+from natsfleet.router.auth.directory import ConnectionType
+from natsfleet.router.auth.result import AuthContext
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.engine.native import ForwardingEngine, TlsError
+from natsfleet.shared.net.tls import build_tls_server
+from natsfleet.shared.telemetry.log import Logger
 
 _build_verifier = lru_cache(maxsize=4)(build_tls_server)
 """The options include a digest of their files, so a reload reads renewed ones."""

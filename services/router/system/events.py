@@ -13,15 +13,15 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.connections.client_details import UNKNOWN_ACCOUNT, describe_client
-from services.router.connections.history import ClosedConnection
-from services.router.connections.metadata import decode_metadata
-from services.router.system.client import SystemClient
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
-from services.shared.engine.events import Delivery
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.views import AccountView
-from services.shared.system.events import (
+from natsfleet.router.connections.client_details import UNKNOWN_ACCOUNT, describe_client
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.connections.metadata import decode_metadata
+from natsfleet.router.system.client import SystemClient
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.views import AccountView
+from natsfleet.shared.system.events import (
     LAME_DUCK_WILDCARD,
     SHUTDOWN_WILDCARD,
     STATSZ_WILDCARD,
@@ -34,13 +34,13 @@ from services.shared.system.events import (
     event_header,
     server_subjects,
 )
-from services.shared.system.heartbeat import AccountHeartbeats, Heartbeat
-from services.shared.system.known_servers import KnownServers, parse_sender
-from services.shared.system.server_info import ServerBlock
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.system.heartbeat import AccountHeartbeats, Heartbeat
+from natsfleet.shared.system.known_servers import KnownServers, parse_sender
+from natsfleet.shared.system.server_info import ServerBlock
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.json_text import encode_json
 
 CACHE_SIZE_MAX: Final = 4096
 """The cache is cleared when it exceeds this many subjects."""

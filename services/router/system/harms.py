@@ -7,15 +7,15 @@ from typing import Final
 
 import trio
 
-from services.router.auth.directory import UserKind
-from services.router.connections.history import ClosedConnection
-from services.router.connections.metadata import ConnectionMetadata, decode_metadata
-from services.router.lifecycle.core import RouterCore
-from services.shared.system.causes import CLOSE_CAUSES, Cause
-from services.shared.system.harms import HarmCounts
-from services.shared.system.reports import Harm
-from services.shared.telemetry.boundary import Boundary
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import UserKind
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.connections.metadata import ConnectionMetadata, decode_metadata
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.shared.system.causes import CLOSE_CAUSES, Cause
+from natsfleet.shared.system.harms import HarmCounts
+from natsfleet.shared.system.reports import Harm
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 COLLECT_INTERVAL_S: Final = 5.0
 

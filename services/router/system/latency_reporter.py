@@ -14,18 +14,18 @@ import trio
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from services.router.connections.client_details import encode_client_info
-from services.router.connections.metadata import client_from_metadata, decode_metadata
-from services.router.system.client import SystemClient
-from services.router.system.peer_requests import PeerRequests
-from services.router.system.service_latency import STATUS_OK, Measurement, encode_metric
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.events import LatencySampled, Outcome, RemoteRequestAnswered, Responder
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.router.connections.client_details import encode_client_info
+from natsfleet.router.connections.metadata import client_from_metadata, decode_metadata
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.router.system.service_latency import STATUS_OK, Measurement, encode_metric
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.engine.events import LatencySampled, Outcome, RemoteRequestAnswered, Responder
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 SUBJECT_PREFIX: Final = "$SYS.LATENCY.M2."
 WAIT_S: Final = 1.0

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from services.router.lifecycle.core import RouterCore
-from services.router.system.events import SystemEvents
-from services.router.system.peer_requests import PeerRequests
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.events import SystemEvents
+from natsfleet.router.system.peer_requests import PeerRequests
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.connect_handler import LeafConnectHandler
-    from services.router.leafnodes.registry import LeafPeer, LeafRegistry
-    from services.router.system.monitoring import Monitoring
-    from services.router.system.sender import Sender
-    from services.router.system.site_reporter import SiteReporter
+    from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+    from natsfleet.router.leafnodes.registry import LeafPeer, LeafRegistry
+    from natsfleet.router.system.monitoring import Monitoring
+    from natsfleet.router.system.sender import Sender
+    from natsfleet.router.system.site_reporter import SiteReporter
 
 
 class LeafnodeReports:
@@ -48,7 +48,7 @@ class LeafnodeReports:
 
     def on_connected(self, peer: LeafPeer) -> None:
         """Queue the connect event. Flush it now for a solicited connection, which produces no engine event."""
-        from services.router.leafnodes.client_details import describe_leafnode
+        from natsfleet.router.leafnodes.client_details import describe_leafnode
 
         self._events.leafnode_connected(describe_leafnode(peer), solicited=peer.solicited)
         if peer.solicited:
@@ -56,14 +56,14 @@ class LeafnodeReports:
 
     def compare_sites(self, leafnodes: LeafConnectHandler) -> None:
         """Start looking for the names of this hub's sites at the other nodes."""
-        from services.router.system.site_lists import SiteLists  # Lazy import: only a hub needs it.
+        from natsfleet.router.system.site_lists import SiteLists  # Lazy import: only a hub needs it.
 
         self._nursery.start_soon(SiteLists(leafnodes, self._peers, self._core.log).run, name="leafnode names")
 
     def report_to_hub(self, hub: LeafPeer) -> None:
         """Send this node's status to a hub for as long as the connection lasts."""
         if self._site_reporter is None:
-            from services.router.system.site_reporter import SiteReporter  # Lazy import: only a site needs it.
+            from natsfleet.router.system.site_reporter import SiteReporter  # Lazy import: only a site needs it.
 
             self._site_reporter = SiteReporter(
                 self._sender.name,

@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from services.router.lifecycle.core import RouterCore
-from services.router.system.client import SystemClient
-from services.router.system.peer_requests import PeerRequests
-from services.router.system.sender import Sender, unique_id
-from services.router.system.topology import may_have_servers
-from services.shared.engine.events import LatencySampled, MessageTraced, RemoteRequestAnswered, TraceReported
-from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.boundary import Boundary
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.router.system.sender import Sender, unique_id
+from natsfleet.router.system.topology import may_have_servers
+from natsfleet.shared.engine.events import LatencySampled, MessageTraced, RemoteRequestAnswered, TraceReported
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.telemetry.boundary import Boundary
 
 if TYPE_CHECKING:
-    from services.router.system.latency_reporter import LatencyReporter
-    from services.router.system.tracer import Tracer
+    from natsfleet.router.system.latency_reporter import LatencyReporter
+    from natsfleet.router.system.tracer import Tracer
 
 
 class Measurements:
@@ -66,7 +66,7 @@ class Measurements:
 
     def _load_latency_reporter(self) -> LatencyReporter:
         if self._latency_reporter is None:
-            from services.router.system.latency_reporter import LatencyReporter  # Lazy import: rarely used.
+            from natsfleet.router.system.latency_reporter import LatencyReporter  # Lazy import: rarely used.
 
             config = self._connect_handler.config
             self._latency_reporter = LatencyReporter(
@@ -83,7 +83,7 @@ class Measurements:
     def on_message_traced(self, event: MessageTraced | TraceReported) -> None:
         """Publish a message trace event once it is complete."""
         if self._tracer is None:
-            from services.router.system.tracer import Tracer  # Lazy import: rarely used.
+            from natsfleet.router.system.tracer import Tracer  # Lazy import: rarely used.
 
             self._tracer = Tracer(
                 send_to_role=self._engine.send_to_peer,

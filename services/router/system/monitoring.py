@@ -11,31 +11,31 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.connections.history import ClosedRing, RecentFailures
-from services.router.lifecycle.core import RouterCore
-from services.router.system.client import SystemClient
-from services.router.system.events import SystemEvents
-from services.router.system.harms import RouterHarms
-from services.router.system.requests import STATSZ, ReloadRequests
-from services.router.system.role_counts import InternalErrorCounts, LongStepCounts
-from services.router.system.sender import Sender, unique_id
-from services.router.system.topology import Topology
-from services.shared.config.options.node import Options
-from services.shared.engine.views import AccountView
-from services.shared.process.control import ReloadOutcome, ReloadRejections
-from services.shared.process.role_plan import RolePlan
-from services.shared.process.steps import run_at_once
-from services.shared.process.usage_reports import ReportedUsage
-from services.shared.system.jetstream_status import parse_jetstream_summary
-from services.shared.system.server_info import ServerBlock
+from natsfleet.router.connections.history import ClosedRing, RecentFailures
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.events import SystemEvents
+from natsfleet.router.system.harms import RouterHarms
+from natsfleet.router.system.requests import STATSZ, ReloadRequests
+from natsfleet.router.system.role_counts import InternalErrorCounts, LongStepCounts
+from natsfleet.router.system.sender import Sender, unique_id
+from natsfleet.router.system.topology import Topology
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.views import AccountView
+from natsfleet.shared.process.control import ReloadOutcome, ReloadRejections
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.steps import run_at_once
+from natsfleet.shared.process.usage_reports import ReportedUsage
+from natsfleet.shared.system.jetstream_status import parse_jetstream_summary
+from natsfleet.shared.system.server_info import ServerBlock
 
 if TYPE_CHECKING:
-    from services.router.monitoring.counters import Counters
-    from services.router.monitoring.endpoints import RouterEndpoints
-    from services.router.monitoring.routers.siblings import Siblings
-    from services.router.monitoring.sources import MonitoringSources, ProfilezOptions
-    from services.router.system.profile_requests import ProfileRequests
-    from services.shared.system.requests import Requester
+    from natsfleet.router.monitoring.counters import Counters
+    from natsfleet.router.monitoring.endpoints import RouterEndpoints
+    from natsfleet.router.monitoring.routers.siblings import Siblings
+    from natsfleet.router.monitoring.sources import MonitoringSources, ProfilezOptions
+    from natsfleet.router.system.profile_requests import ProfileRequests
+    from natsfleet.shared.system.requests import Requester
 
 
 class Monitoring:
@@ -102,7 +102,7 @@ class Monitoring:
 
     def count_locally(self) -> Counters:
         """Return this router's counters, without those of its siblings."""
-        from services.router.monitoring.counters import Counters
+        from natsfleet.router.monitoring.counters import Counters
 
         local = replace(self._sources(), siblings=tuple)
         return Counters.from_engine(
@@ -120,14 +120,14 @@ class Monitoring:
             )
 
     def encode_statsz(self) -> bytes:
-        from services.shared.system.requests import ANONYMOUS
+        from natsfleet.shared.system.requests import ANONYMOUS
 
         response = run_at_once(self.load_endpoints().handle(STATSZ, b"", requester=ANONYMOUS))
         assert response is not None, "an unfiltered request must match this server"
         return response
 
     def build_account_stats(self, name: str, view: AccountView, leafnodes: int, server: ServerBlock) -> Struct:
-        from services.router.monitoring.pages.accstatz import connections_event
+        from natsfleet.router.monitoring.pages.accstatz import connections_event
 
         return connections_event(
             view,
@@ -141,7 +141,7 @@ class Monitoring:
 
     def _start_profile(self, requester: Requester, options: ProfilezOptions) -> None:
         # Lazy import: only needed for PROFILEZ.
-        from services.router.system.profile_requests import ProfileRequests
+        from natsfleet.router.system.profile_requests import ProfileRequests
 
         if self._profiles is None:
             self._profiles = ProfileRequests(self._nursery, self._respond, log=self._core.log)
@@ -156,14 +156,14 @@ class Monitoring:
         if self._endpoints is not None:
             return self._endpoints
         # Lazy import: loaded on the first monitoring request.
-        from services.router.monitoring.endpoints import RouterEndpoints
+        from natsfleet.router.monitoring.endpoints import RouterEndpoints
 
         self._endpoints = RouterEndpoints(self._plan, self._sources(), next_seq=self._sender.next_seq)
         self._endpoints.reload(*self._active_options)
         return self._endpoints
 
     def _sources(self) -> MonitoringSources:
-        from services.router.monitoring.sources import MonitoringSources
+        from natsfleet.router.monitoring.sources import MonitoringSources
 
         events = self._events()
         return MonitoringSources(

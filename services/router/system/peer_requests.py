@@ -7,12 +7,12 @@ from typing import Final, TypeVar
 
 import trio
 
-from services.router.system.client import SystemClient
-from services.shared.engine.events import Delivery
-from services.shared.net.replies import collect
-from services.shared.net.requester import Requester
-from services.shared.telemetry.log import Logger
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.system.client import SystemClient
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.net.replies import collect
+from natsfleet.shared.net.requester import Requester
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 FIRST_TAG: Final = 1 << 14
 

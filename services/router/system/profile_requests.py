@@ -7,12 +7,12 @@ from functools import partial
 
 import trio
 
-from services.router.monitoring.pages.process import Profilez
-from services.router.monitoring.sources import ProfilezOptions
-from services.shared.profiling.profiler import ProfileBusyError, Profiler
-from services.shared.system.requests import Requester
-from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
-from services.shared.telemetry.log import Logger
+from natsfleet.router.monitoring.pages.process import Profilez
+from natsfleet.router.monitoring.sources import ProfilezOptions
+from natsfleet.shared.profiling.profiler import ProfileBusyError, Profiler
+from natsfleet.shared.system.requests import Requester
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
 
 
 class ProfileRequests:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 from typing import TYPE_CHECKING, Final
 
-from services.router.system.client import SystemClient
-from services.shared.engine.events import Delivery
-from services.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.router.system.client import SystemClient
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
 
 if TYPE_CHECKING:
-    from services.shared.system.requests import Requester
+    from natsfleet.shared.system.requests import Requester
 
 RELAY_TAG: Final = (1 << 15) - 2
 PENDING_REQUESTS_MAX: Final = 64

@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.router.system.client import SystemClient
-from services.router.system.report_relay import ReportRelay
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.events import Delivery
-from services.shared.process.batches import StepQueue, run_steps
-from services.shared.process.steps import Steps, run_at_once
-from services.shared.system.jetstream_status import STREAM_ENDPOINTS
-from services.shared.system.requests import EndpointError, Requester
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
-from services.shared.telemetry.log import Logger
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.report_relay import ReportRelay
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.process.batches import StepQueue, run_steps
+from natsfleet.shared.process.steps import Steps, run_at_once
+from natsfleet.shared.system.jetstream_status import STREAM_ENDPOINTS
+from natsfleet.shared.system.requests import EndpointError, Requester
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
+from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.monitoring.endpoints import RouterEndpoints
-    from services.router.monitoring.routers.siblings import Siblings
-    from services.shared.system.requests import Requester
+    from natsfleet.router.monitoring.endpoints import RouterEndpoints
+    from natsfleet.router.monitoring.routers.siblings import Siblings
+    from natsfleet.shared.system.requests import Requester
 
 WAITING_MAX: Final = 64
 SERVER_ENDPOINTS: Final = (
@@ -208,8 +208,8 @@ class SystemRequests:
             await self._handle_with_siblings(event, siblings)
 
     async def _handle_with_siblings(self, event: Delivery, siblings: Siblings) -> None:
-        from services.router.monitoring.routers.merge import MERGED_ENDPOINTS, MergedRequest
-        from services.router.monitoring.routers.siblings import Query
+        from natsfleet.router.monitoring.routers.merge import MERGED_ENDPOINTS, MergedRequest
+        from natsfleet.router.monitoring.routers.siblings import Query
 
         request = self._parse_request(event)
         if request.endpoint not in MERGED_ENDPOINTS or not request.requester.reply:
@@ -248,7 +248,7 @@ class SystemRequests:
             return INTERNAL_ERROR_RESPONSE
 
     def _reply(self, request: _Request, response: bytes) -> None:
-        from services.shared.system.requests import encode_response  # Lazy import.
+        from natsfleet.shared.system.requests import encode_response  # Lazy import.
 
         if response:
             parts = (
@@ -257,7 +257,7 @@ class SystemRequests:
             self._system_client.publish(account=request.requester.number, subject=request.requester.reply, **parts)
 
     def _parse_request(self, event: Delivery) -> _Request:
-        from services.shared.system.requests import Requester  # Lazy import.
+        from natsfleet.shared.system.requests import Requester  # Lazy import.
 
         tag, account, sender = event.tag, event.account, event.sender
         account_name = ""

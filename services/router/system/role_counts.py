@@ -6,15 +6,15 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from services.router.system.client import SystemClient
-from services.router.system.harms import RouterHarms
-from services.shared.config.options.node import needs_resolver_role
-from services.shared.engine.events import Delivery
-from services.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE, RolePlan
-from services.shared.process.stall_detector import StepCount
-from services.shared.system.reports import LongSteps
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.harms import RouterHarms
+from natsfleet.shared.config.options.node import needs_resolver_role
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE, RolePlan
+from natsfleet.shared.process.stall_detector import StepCount
+from natsfleet.shared.system.reports import LongSteps
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS
 
 INTERNAL_ERRORS_TAG: Final = (1 << 15) - 3
 LONG_STEPS_TAG: Final = (1 << 15) - 4

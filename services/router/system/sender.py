@@ -10,12 +10,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import ListenerKind
-from services.router.connections.connect_handler import ConnectHandler
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import RolePlan
-from services.shared.system.server_info import ServerBlock, server_info
-from services.shared.wire.base62 import to_base62
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.system.server_info import ServerBlock, server_info
+from natsfleet.shared.wire.base62 import to_base62
 
 _ID_CHARS: Final = 22
 

@@ -8,35 +8,35 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from services.router.config.compiler import enabled_cluster
-from services.router.connections.history import ClosedConnection
-from services.router.lifecycle.core import RouterCore
-from services.router.system.client import SystemClient
-from services.router.system.events import EventSource, SystemEvents, is_event
-from services.router.system.limits.service import AccountLimits, Surroundings
-from services.router.system.limits.tracker import PeerLinks
-from services.router.system.measurements import Measurements
-from services.router.system.monitoring import Monitoring
-from services.router.system.peer_requests import PeerRequests
-from services.router.system.report_relay import RELAY_TAG
-from services.router.system.requests import NO_SYSTEM_ACCOUNT, WAITING_MAX, SystemRequests
-from services.router.system.role_counts import INTERNAL_ERRORS_TAG, LONG_STEPS_TAG, ROLE_USAGE_TAG
-from services.router.system.sender import Sender, unique_id
-from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
-from services.router.system.topology import Topology, may_have_servers
-from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery
-from services.shared.engine.handover import Admission
-from services.shared.process.batches import StepQueue
-from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
-from services.shared.process.ticks import deadline_after
-from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
-from services.shared.wire.internal_subjects import JETSTREAM_STATS, ROLE_USAGE
-from services.shared.wire.json_text import encode_json
+from natsfleet.router.config.compiler import enabled_cluster
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.events import EventSource, SystemEvents, is_event
+from natsfleet.router.system.limits.service import AccountLimits, Surroundings
+from natsfleet.router.system.limits.tracker import PeerLinks
+from natsfleet.router.system.measurements import Measurements
+from natsfleet.router.system.monitoring import Monitoring
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.router.system.report_relay import RELAY_TAG
+from natsfleet.router.system.requests import NO_SYSTEM_ACCOUNT, WAITING_MAX, SystemRequests
+from natsfleet.router.system.role_counts import INTERNAL_ERRORS_TAG, LONG_STEPS_TAG, ROLE_USAGE_TAG
+from natsfleet.router.system.sender import Sender, unique_id
+from natsfleet.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
+from natsfleet.router.system.topology import Topology, may_have_servers
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.handover import Admission
+from natsfleet.shared.process.batches import StepQueue
+from natsfleet.shared.process.role_plan import LEAF_LISTENER, RolePlan
+from natsfleet.shared.process.ticks import deadline_after
+from natsfleet.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
+from natsfleet.shared.wire.internal_subjects import JETSTREAM_STATS, ROLE_USAGE
+from natsfleet.shared.wire.json_text import encode_json
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.service import LeafnodeService
-    from services.router.monitoring.routers.siblings import Query, Report, Siblings
+    from natsfleet.router.leafnodes.service import LeafnodeService
+    from natsfleet.router.monitoring.routers.siblings import Query, Report, Siblings
 
 
 _JETSTREAM_STATS_TAG = (1 << 15) - 1
@@ -178,14 +178,14 @@ class SystemService:
         await self._limits.wait_current()
 
     def _list_connections(self, account: str, body: bytes) -> bytes:
-        from services.shared.system.requests import Requester
+        from natsfleet.shared.system.requests import Requester
 
         return self.requests.build_response("ACCOUNT.CONNZ", body, Requester(account=account))
 
     async def _count_in_siblings(self, body: bytes) -> list[bytes]:
         if self._siblings is None:
             return []
-        from services.router.monitoring.routers.siblings import Query
+        from natsfleet.router.monitoring.routers.siblings import Query
 
         return await self._siblings.query(Query(endpoint=NSUBS, body=body))
 
@@ -217,7 +217,7 @@ class SystemService:
             self._system_client.publish(account=self._numbers.number(client.account), subject=AUTH_ERROR, body=body)
 
     def attach_leafnodes(self, leafnodes: LeafnodeService) -> None:
-        from services.router.system.leafnode_reports import LeafnodeReports  # Lazy import: most nodes have none.
+        from natsfleet.router.system.leafnode_reports import LeafnodeReports  # Lazy import: most nodes have none.
 
         reports = LeafnodeReports(
             self._core,
@@ -250,8 +250,8 @@ class SystemService:
 
     def report(self, query: Query) -> Report:
         """Build this router's part of a response that a sibling router is aggregating."""
-        from services.router.monitoring.routers.siblings import Report
-        from services.shared.system.requests import Requester
+        from natsfleet.router.monitoring.routers.siblings import Report
+        from natsfleet.shared.system.requests import Requester
 
         response = b""
         if query.endpoint == NSUBS:

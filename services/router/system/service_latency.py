@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.times import rfc3339
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.times import rfc3339
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 METRIC: Final = "io.nats.server.metric.v1.service_latency"
 _DESCRIPTIONS: Final = {

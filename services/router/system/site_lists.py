@@ -14,14 +14,14 @@ from typing import Final
 import msgspec
 import trio
 
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.duplicates import REPORTED_S, Site, SiteName
-from services.router.leafnodes.registry import LeafPeer
-from services.router.system.peer_requests import PeerRequests
-from services.shared.process.batches import for_each_batch
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import LEAFNODE_SITES
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.router.leafnodes.duplicates import REPORTED_S, Site, SiteName
+from natsfleet.router.leafnodes.registry import LeafPeer
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import LEAFNODE_SITES
 
 INTERVAL_MIN_S: Final = 1.0
 INTERVAL_MAX_S: Final = REPORTED_S / 4

@@ -9,15 +9,15 @@ from typing import Final, NamedTuple
 import msgspec
 import trio
 
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry
-from services.router.leafnodes.site_status import encode_status, is_due
-from services.router.system.peer_requests import PeerRequests
-from services.shared.engine.native import ForwardingEngine
-from services.shared.problems.site_status import build_status
-from services.shared.process.ticks import find_next_tick
-from services.shared.system.reports import JetStreamReport, RouterReport, SiteStatus
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.router.leafnodes.registry import LeafPeer, LeafRegistry
+from natsfleet.router.leafnodes.site_status import encode_status, is_due
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.problems.site_status import build_status
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.system.reports import JetStreamReport, RouterReport, SiteStatus
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 INTERVAL_S: Final = 5.0
 TIMEOUT_S: Final = 3.0

@@ -9,16 +9,16 @@ import msgspec
 import trio
 from msgspec import Struct
 
-from services.router.connections.counts import ZERO
-from services.router.lifecycle.core import RouterCore
-from services.router.system.peer_requests import PeerRequests
-from services.shared.engine.events import Delivery
-from services.shared.subjects.tokens import covers, is_valid_literal_subject, is_valid_subject
-from services.shared.system.requests import header_value
-from services.shared.telemetry.boundary import Boundary
+from natsfleet.router.connections.counts import ZERO
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.subjects.tokens import covers, is_valid_literal_subject, is_valid_subject
+from natsfleet.shared.system.requests import header_value
+from natsfleet.shared.telemetry.boundary import Boundary
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.registry import LeafPeer
+    from natsfleet.router.leafnodes.registry import LeafPeer
 
 DEBUG_SUBSCRIBERS: Final = "$SYS.DEBUG.SUBSCRIBERS"
 NSUBS: Final = "$SYS.REQ.ACCOUNT.NSUBS"

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from services.router.config.compiler import enabled_cluster
-from services.router.system.limits.tracker import Links
-from services.shared.config.options.node import Options
+from natsfleet.router.config.compiler import enabled_cluster
+from natsfleet.router.system.limits.tracker import Links
+from natsfleet.shared.config.options.node import Options
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.registry import LeafPeer
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-    from services.shared.cluster.routes.peer import Peer
-    from services.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, UnreachableIssuer
+    from natsfleet.router.leafnodes.registry import LeafPeer
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.routes.peer import Peer
+    from natsfleet.shared.system.reports import DuplicateLeafnode, EdgeSite, Enrolment, UnreachableIssuer
 
 
 class Topology(Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import astuple, replace
 
-from services.shared.engine.events import (
+from natsfleet.shared.engine.events import (
     EgressStep,
     MessageTraced,
     ServiceImportStep,
@@ -17,7 +17,7 @@ from services.shared.engine.events import (
     TraceIngress,
     TraceStep,
 )
-from services.shared.system.server_info import ServerBlock
+from natsfleet.shared.system.server_info import ServerBlock
 
 KINDS: Final = {"client": 0, "route": 1, "gateway": 2, "server": 3, "leafnode": 4}
 """The `kind` of each type of connection."""

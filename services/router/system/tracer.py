@@ -10,8 +10,8 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.system.client import SystemClient
-from services.router.system.trace_event import (
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.trace_event import (
     KINDS,
     Egress,
     JetStream,
@@ -21,13 +21,13 @@ from services.router.system.trace_event import (
     local_steps,
     parse_headers,
 )
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.events import MessageTraced, TraceIngress, TraceReported, TracingRole
-from services.shared.system.exported_traces import ExportedStep, ExportedTrace
-from services.shared.system.server_info import ServerBlock
-from services.shared.wire.internal_subjects import TRACES
-from services.shared.wire.times import rfc3339
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.engine.events import MessageTraced, TraceIngress, TraceReported, TracingRole
+from natsfleet.shared.system.exported_traces import ExportedStep, ExportedTrace
+from natsfleet.shared.system.server_info import ServerBlock
+from natsfleet.shared.wire.internal_subjects import TRACES
+from natsfleet.shared.wire.times import rfc3339
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 STEPS_MAX: Final = 32
 """A message with more subscribers gets spans only for the first."""

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
-    from services.shared.config.options.listeners import WebsocketOptions
+    from natsfleet.shared.config.options.listeners import WebsocketOptions
 
 _NAME: Final = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _VALUE: Final = re.compile(r"[\x20-\x7e]*")

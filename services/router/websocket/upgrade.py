@@ -16,10 +16,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials, cookie_credentials
-from services.router.websocket.request import RequestError, RequestHead, RequestReader
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.wire.origins import OriginPolicy, origin_policy
+from natsfleet.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials, cookie_credentials
+from natsfleet.router.websocket.request import RequestError, RequestHead, RequestReader
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.wire.origins import OriginPolicy, origin_policy
 
 _ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _KEY_BYTES: Final = 16

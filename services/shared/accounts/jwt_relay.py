@@ -13,14 +13,14 @@ from typing import Final
 
 import msgspec
 
-from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.control import ApplyJwts, ControlChannel, ReloadOutcome
-from services.shared.process.role_plan import RolePlan
-from services.shared.wire import internal_subjects as subjects
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.control import ApplyJwts, ControlChannel, ReloadOutcome
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.wire import internal_subjects as subjects
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _UPDATE_TAG: Final = 1 << 13
 _UP_TAG: Final = _UPDATE_TAG + 1

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from services.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.config.options.accounts import AccountJetStream
 
 if TYPE_CHECKING:
-    from services.shared.config.options.node import Options
+    from natsfleet.shared.config.options.node import Options
 
 GLOBAL_ACCOUNT: Final = "$G"
 SYSTEM_ACCOUNT: Final = "$SYS"

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.wire.integers import encode_varint
+from natsfleet.shared.wire.integers import encode_varint
 
 HISTORY_FORMAT_MIN: Final = 13
 """From this stored format on, a restored stream continues the history of its backup."""

@@ -7,11 +7,11 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from services.shared.backup.archive import read_varints
-from services.shared.engine.native import split_consumer
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import Sequence, SequencePair
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.backup.archive import read_varints
+from natsfleet.shared.engine.native import split_consumer
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import Sequence, SequencePair
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 _SPLIT_FROM_BYTES: Final = 128 << 10
 _STATE_FILE_HEADER: Final = bytes((22, 2))

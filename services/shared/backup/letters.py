@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
-from services.shared.engine.queries import LetterBackup
+from natsfleet.shared.engine.queries import LetterBackup
 
 LETTERS_FORMAT_MIN: Final = 13
 """In earlier stored formats, a restore cannot add letters. Their consumers then get the messages again."""

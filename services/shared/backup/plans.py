@@ -12,7 +12,7 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import Meta, Struct, field
 from msgspec.structs import astuple
 
-from services.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
 
 PLAN_BYTES_MAX: Final = 64 << 20
 """Enough for the configurations of about 80,000 streams in one account."""

@@ -13,14 +13,14 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
-from services.shared.backup.consumers import SavedConsumer, decode_saved_consumer, decode_state_file
-from services.shared.engine.archives import Summary
-from services.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
-from services.shared.engine.queries import LetterBackup
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import Sequence
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
+from natsfleet.shared.backup.consumers import SavedConsumer, decode_saved_consumer, decode_state_file
+from natsfleet.shared.engine.archives import Summary
+from natsfleet.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
+from natsfleet.shared.engine.queries import LetterBackup
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import Sequence
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -10,8 +10,8 @@ from urllib.parse import quote as escape
 
 import msgspec
 
-from services.shared.backup.consumers import ConsumerState, Part
-from services.shared.engine.queries import LetterBackup
+from natsfleet.shared.backup.consumers import ConsumerState, Part
+from natsfleet.shared.engine.queries import LetterBackup
 
 ENDPOINT: Final = "ACCOUNT.BACKUP"
 """The system account lists other accounts here, and sends its requests for them below it."""

@@ -18,10 +18,10 @@ from typing import Final, NamedTuple, TypeAlias
 import anyio
 from msgspec.structs import replace
 
-from services.shared.client.connection import Connection
-from services.shared.client.credentials import Login, load_login, load_tls, renew_token, wants_tls
-from services.shared.client.errors import CommandError, raise_first_error
-from services.shared.client.handshake import (
+from natsfleet.shared.client.connection import Connection
+from natsfleet.shared.client.credentials import Login, load_login, load_tls, renew_token, wants_tls
+from natsfleet.shared.client.errors import CommandError, raise_first_error
+from natsfleet.shared.client.handshake import (
     Dial,
     Handshake,
     HandshakeError,
@@ -30,13 +30,13 @@ from services.shared.client.handshake import (
     TlsPolicy,
     describe_refusal,
 )
-from services.shared.client.local import open_local_link
-from services.shared.client.settings import Address, ConnectionSettings, parse_urls
-from services.shared.net import requester
-from services.shared.wire.client_protocol import ControlLine, Delivered, Message, encode_publish
-from services.shared.wire.lines import is_argument
-from services.shared.wire.quote import find_quoted
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.client.local import open_local_link
+from natsfleet.shared.client.settings import Address, ConnectionSettings, parse_urls
+from natsfleet.shared.net import requester
+from natsfleet.shared.wire.client_protocol import ControlLine, Delivered, Message, encode_publish
+from natsfleet.shared.wire.lines import is_argument
+from natsfleet.shared.wire.quote import find_quoted
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 CONNECT_S: Final = 12.0
 """The time to reach any one of the servers, unless the timeout for responses is longer."""

@@ -8,7 +8,7 @@ from typing import Final
 import anyio
 from anyio.abc import ByteStream
 
-from services.shared.wire.client_protocol import ControlLine, Delivered, ServerParser
+from natsfleet.shared.wire.client_protocol import ControlLine, Delivered, ServerParser
 
 LINE_BYTES_MAX: Final = 1 << 20
 STREAM_ERRORS: Final = (OSError, ValueError, anyio.BrokenResourceError, anyio.BusyResourceError)

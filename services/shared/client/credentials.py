@@ -12,14 +12,14 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.errors import CommandError
-from services.shared.client.settings import ConnectionSettings
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind, decode_seed, find_decorated, public_key, sign
-from services.shared.net.https import build_client_context
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.text_files import decode_trimmed_lines
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import KeyKind, decode_seed, find_decorated, public_key, sign
+from natsfleet.shared.net.https import build_client_context
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.text_files import decode_trimmed_lines
 
 _SEED: Final = re.compile(r"^S[A-Z2-7]{57}$", re.MULTILINE)
 _JWT: Final = re.compile(r"^eyJ[\w-]+\.[\w-]+\.[\w-]+$", re.MULTILINE)

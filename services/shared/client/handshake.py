@@ -16,11 +16,11 @@ from anyio.abc import ByteStream, SocketStream
 from anyio.streams.buffered import BufferedByteStream
 from anyio.streams.tls import TLSStream
 
-from services.shared.client.connection import LINE_BYTES_MAX, STREAM_ERRORS, find_cause
-from services.shared.client.credentials import Login
-from services.shared.client.settings import Address
-from services.shared.telemetry.release import PRODUCT, PRODUCT_VERSION
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.client.connection import LINE_BYTES_MAX, STREAM_ERRORS, find_cause
+from natsfleet.shared.client.credentials import Login
+from natsfleet.shared.client.settings import Address
+from natsfleet.shared.telemetry.release import PRODUCT, PRODUCT_VERSION
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 INFO_WAIT_S: Final = 4.0
 """A server that stays silent for this long may be waiting for a TLS handshake."""

@@ -11,12 +11,12 @@ from typing import Final, TypeVar
 import anyio
 import msgspec
 
-from services.shared.client.client import Client, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.net.jetstream import ConsumerInfo, JetStreamApi, Reply, StreamInfo
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError
+from natsfleet.shared.client.client import Client, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.net.jetstream import ConsumerInfo, JetStreamApi, Reply, StreamInfo
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError
 
 T = TypeVar("T")
 FIRST_ANSWER_S: Final = 4.0

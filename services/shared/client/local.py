@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 import anyio
 from anyio.streams.buffered import BufferedByteStream
 
-from services.shared.client.errors import CommandError
-from services.shared.client.handshake import HandshakeError, Link, ServerInfo, TlsPolicy, read_line, wrap_socket
-from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
-from services.shared.process.maintenance import MaintenanceKey, Request, open_request
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.handshake import HandshakeError, Link, ServerInfo, TlsPolicy, read_line, wrap_socket
+from natsfleet.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
+from natsfleet.shared.process.maintenance import MaintenanceKey, Request, open_request
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 RESPONSE_S: Final = 60.0
 

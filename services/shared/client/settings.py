@@ -14,13 +14,13 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import asdict, replace
 
-from services.shared.client.errors import CommandError
-from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.text_files import decode_text
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.text_files import decode_text
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 DEFAULT_PORT: Final = 4222
 _HOST_PORT: Final = re.compile(r"(?:\[([0-9A-Za-z:.%]+)\]|([\w.-]+))(?::([0-9]{1,5}))?/?")

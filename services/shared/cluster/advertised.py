@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.options.node import Options
 
 if TYPE_CHECKING:
-    from services.shared.config.options.cluster import ClusterOptions
+    from natsfleet.shared.config.options.cluster import ClusterOptions
 
 
 class AdvertisedCluster(Struct, frozen=True, kw_only=True):

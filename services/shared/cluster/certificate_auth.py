@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.shared.identity.certificates import PeerCertificate
-from services.shared.identity.distinguished_names import parse_name, same_relative_names
-from services.shared.identity.errors import NameSyntaxError
+from natsfleet.shared.identity.certificates import PeerCertificate
+from natsfleet.shared.identity.distinguished_names import parse_name, same_relative_names
+from natsfleet.shared.identity.errors import NameSyntaxError
 
 
 class CertificateAuth(Struct, frozen=True, kw_only=True):

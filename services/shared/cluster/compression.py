@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 NOT_SUPPORTED: Final = "not supported"
 OFF: Final = "off"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from services.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.base62 import short_hash
 
 _CHARS: Final = 6
 _PREFIX: Final = b"_GR_."

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 if TYPE_CHECKING:
-    from services.shared.config.options.imports_exports import Export, Import
-    from services.shared.config.options.leafnodes import RemoteOptions
+    from natsfleet.shared.config.options.imports_exports import Export, Import
+    from natsfleet.shared.config.options.leafnodes import RemoteOptions
 
 _FUNCTION: Final = re.compile(
     r"\{\{\s*account-hash(?P<suffix>|-import|-leaf-remote)\s*\((?P<arguments>[^()]*)\)\s*\}\}", re.IGNORECASE | re.ASCII
@@ -63,7 +63,7 @@ def expand_deny_rules(remote: RemoteOptions, names: AccountNames) -> RemoteOptio
 
 
 def _expand_token(token: str, names: AccountNames) -> str:
-    from services.shared.wire.base62 import short_hash  # Lazy import: few configurations have a function.
+    from natsfleet.shared.wire.base62 import short_hash  # Lazy import: few configurations have a function.
 
     found = _FUNCTION.search(token)
     if found is None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.node import Options
-from services.shared.identity.errors import ClaimsError
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.wire.quote import quote
 
 
 def check_callout(options: Options) -> None:
@@ -43,8 +43,8 @@ def callout_errors(options: Options) -> Iterator[str]:
 
 def _check_default_sentinel(options: Options) -> None:
     # Lazy imports: only needed in operator mode.
-    from services.shared.identity.jwt_validation import get_claim, verify_jwt
-    from services.shared.identity.user_limits import has_user_limits
+    from natsfleet.shared.identity.jwt_validation import get_claim, verify_jwt
+    from natsfleet.shared.identity.user_limits import has_user_limits
 
     if not options.operators.enabled:
         raise ValidationError("default sentinel requires operators and accounts")

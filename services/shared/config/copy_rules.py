@@ -16,11 +16,11 @@ from typing import Final
 from msgspec import Struct, ValidationError, convert
 from msgspec.structs import replace
 
-from services.shared.config.declared_json import BUCKET_PREFIX, build_api_config
-from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
-from services.shared.subjects.tokens import covers, overlap
-from services.shared.wire.jetstream_values import SITE_BYTES_KEY, SITE_SUBJECTS_KEY
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.config.declared_json import BUCKET_PREFIX, build_api_config
+from natsfleet.shared.config.options.declarations import DeclaredField, StreamDeclaration
+from natsfleet.shared.subjects.tokens import covers, overlap
+from natsfleet.shared.wire.jetstream_values import SITE_BYTES_KEY, SITE_SUBJECTS_KEY
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 ANY_SITE: Final = "{site}"
 """The engine replaces this with the name of a source's site, so the list is the same for all sites."""

@@ -8,9 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.config.options.declarations import DeclaredField, StreamDeclaration
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 BUCKET_PREFIX: Final = "KV_"
 OBJECTS_PREFIX: Final = "OBJ_"

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from services.shared.config.errors import FileError, describe_os_error
-from services.shared.config.schema.merging import CUMULATIVE_BLOCKS
-from services.shared.config.syntax.values import ConfigMap, Value
+from natsfleet.shared.config.errors import FileError, describe_os_error
+from natsfleet.shared.config.schema.merging import CUMULATIVE_BLOCKS
+from natsfleet.shared.config.syntax.values import ConfigMap, Value
 
 DIRECTORY_VARIABLE: Final = "NATSFLEET_CONFIG_DIR"
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, NamedTuple, TypeVar
 
-from services.shared.config.drop_ins import overlay
-from services.shared.config.errors import ConfigError, InvalidOptionsError, NullSecretError, ParseError
-from services.shared.config.schema.merging import merge_blocks
-from services.shared.config.syntax.digest import config_digest
-from services.shared.config.syntax.includes import ReadFile, read_text
-from services.shared.config.syntax.parser import ParseNotes, find_replacements, is_same_data, parse
-from services.shared.config.syntax.values import ConfigMap
+from natsfleet.shared.config.drop_ins import overlay
+from natsfleet.shared.config.errors import ConfigError, InvalidOptionsError, NullSecretError, ParseError
+from natsfleet.shared.config.schema.merging import merge_blocks
+from natsfleet.shared.config.syntax.digest import config_digest
+from natsfleet.shared.config.syntax.includes import ReadFile, read_text
+from natsfleet.shared.config.syntax.parser import ParseNotes, find_replacements, is_same_data, parse
+from natsfleet.shared.config.syntax.values import ConfigMap
 
 NOT_AS_JSON: Final = "json"
 

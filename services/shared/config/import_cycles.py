@@ -14,10 +14,10 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from services.shared.config.options.imports_exports import ServiceImport, StreamImport
-from services.shared.subjects.overlap import Overlap, TooComplexError, find_overlaps
-from services.shared.subjects.tokens import has_wildcard
-from services.shared.subjects.transform import find_reference, local_filter, number_wildcards
+from natsfleet.shared.config.options.imports_exports import ServiceImport, StreamImport
+from natsfleet.shared.subjects.overlap import Overlap, TooComplexError, find_overlaps
+from natsfleet.shared.subjects.tokens import has_wildcard
+from natsfleet.shared.subjects.transform import find_reference, local_filter, number_wildcards
 
 CHAIN_MAX: Final = 64
 """The longest chain of service imports that is followed towards a possible cycle. The engine forwards through 32."""

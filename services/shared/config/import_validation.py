@@ -12,13 +12,13 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
-from services.shared.config.import_cycles import ImportT, OwnedImport, ServiceCycles, StreamCycles
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import Export, Import, ServiceExport, ServiceImport, StreamImport
-from services.shared.subjects.cover_index import TOO_MANY_LAYOUTS, CoverIndex
-from services.shared.subjects.tokens import covers, has_wildcard, is_valid_subject
-from services.shared.subjects.transform import find_import_error, number_wildcards
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.import_cycles import ImportT, OwnedImport, ServiceCycles, StreamCycles
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.imports_exports import Export, Import, ServiceExport, ServiceImport, StreamImport
+from natsfleet.shared.subjects.cover_index import TOO_MANY_LAYOUTS, CoverIndex
+from natsfleet.shared.subjects.tokens import covers, has_wildcard, is_valid_subject
+from natsfleet.shared.subjects.transform import find_import_error, number_wildcards
+from natsfleet.shared.wire.quote import quote
 
 ExportT = TypeVar("ExportT", bound=Export, covariant=True)
 TOKENS_MAX: Final = 255

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
-from services.shared.config.errors import FileError, InvalidOptionsError, ValidationError
-from services.shared.config.flags.apply import apply_flags, flags_for_reload
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.options.node import Options
-from services.shared.config.syntax.includes import ReadFile
+from natsfleet.shared.config.errors import FileError, InvalidOptionsError, ValidationError
+from natsfleet.shared.config.flags.apply import apply_flags, flags_for_reload
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.syntax.includes import ReadFile
 
 if TYPE_CHECKING:
-    from services.shared.config.fallbacks import ParsedFile, Reading
-    from services.shared.config.jwt.pushed_accounts import ReadStoredJwts, StoredJwts
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.fallbacks import ParsedFile, Reading
+    from natsfleet.shared.config.jwt.pushed_accounts import ReadStoredJwts, StoredJwts
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 _ZERO_IS_A_VALUE: Final = frozenset({"max_connections"})
 DEFAULTS: Final = Options()
@@ -49,7 +49,7 @@ def with_defaults(options: Options, defaults: Options = DEFAULTS) -> Options:
 def _tls_with_defaults(tls: TlsOptions) -> TlsOptions:
     if tls.timeout_ns:
         return tls
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.tls import TlsOptions
 
     return replace(tls, timeout_ns=TlsOptions().timeout_ns)
 
@@ -78,7 +78,7 @@ class LoadedConfig(Struct, frozen=True, kw_only=True):
 
 def no_stored_jwts(directory: str) -> StoredJwts:
     """Return an empty resolver store."""
-    from services.shared.config.jwt.pushed_accounts import StoredJwts
+    from natsfleet.shared.config.jwt.pushed_accounts import StoredJwts
 
     return StoredJwts()
 
@@ -89,7 +89,7 @@ def no_drop_ins(server_name: str) -> list[str]:
 
 
 def _validate(options: Options) -> None:
-    from services.shared.config.validation import validate_options
+    from natsfleet.shared.config.validation import validate_options
 
     validate_options(options)
 
@@ -114,7 +114,7 @@ def load_options(
     if not flags.config_file:
         return LoadedConfig(options=_with_flags(defaults, flags, read_file, defaults=defaults))
     # Imported lazily to speed up startup without a config file.
-    from services.shared.config.fallbacks import ParsedFile
+    from natsfleet.shared.config.fallbacks import ParsedFile
 
     files, listed = ConfigFiles(), list[str]()
 
@@ -147,8 +147,8 @@ def _add_hub_settings(
     read_file: ReadFile,
 ) -> LoadedConfig:
     """Add what an enrolled site has from its hub. Only the site's `own` options say where that is."""
-    from services.shared.config import site_settings
-    from services.shared.config.settings_policy import parse_settings
+    from natsfleet.shared.config import site_settings
+    from natsfleet.shared.config.settings_policy import parse_settings
 
     directory = site_settings.find_site_directory(own.options)
     name = site_settings.TRIAL_FILE if site_settings.TRIAL_VARIABLE in environ else site_settings.CONFIRMED_FILE
@@ -208,7 +208,7 @@ def reload_options(
 def _build(
     reading: Reading, *, defaults: Options, flags: FlagOverrides, read_file: ReadFile, read_stored_jwts: ReadStoredJwts
 ) -> LoadedConfig:
-    from services.shared.config.schema.top_level import build_options
+    from natsfleet.shared.config.schema.top_level import build_options
 
     base = replace(
         defaults, config_file=flags.config_file, config_digest=reading.digest, file_warnings=reading.warnings
@@ -234,14 +234,14 @@ def _with_flags(options: Options, flags: FlagOverrides, read_file: ReadFile, *, 
     if options.tls_from_flags and options.tls is not None:
         options = replace(options, tls=_check_flag_files(options.tls, read_file))
     if options.fleet.template_file and options.accounts:
-        from services.shared.config.site_account import bind_site_account
+        from natsfleet.shared.config.site_account import bind_site_account
 
         options = bind_site_account(options)
     return with_defaults(options, defaults)
 
 
 def _check_flag_files(tls: TlsOptions, read_file: ReadFile) -> TlsOptions:
-    from services.shared.config.schema.tls import TlsFileError, check_tls_files
+    from natsfleet.shared.config.schema.tls import TlsFileError, check_tls_files
 
     try:
         return check_tls_files(tls, read_file=read_file)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from services.shared.config.copy_rules import EVERYTHING, read_subject_settings
-from services.shared.config.declared_json import SITE_PLACEHOLDER
-from services.shared.config.options.declarations import EdgeOptions, SiteGrant
-from services.shared.config.site_template import list_mirror_consumers, list_site_streams
-from services.shared.subjects.tokens import covers, is_valid_subject
+from natsfleet.shared.config.copy_rules import EVERYTHING, read_subject_settings
+from natsfleet.shared.config.declared_json import SITE_PLACEHOLDER
+from natsfleet.shared.config.options.declarations import EdgeOptions, SiteGrant
+from natsfleet.shared.config.site_template import list_mirror_consumers, list_site_streams
+from natsfleet.shared.subjects.tokens import covers, is_valid_subject
 
 
 class MirrorRight(NamedTuple):

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
 
 CERTIFICATE: Final = "CERTIFICATE"
 

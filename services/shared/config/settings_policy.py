@@ -10,15 +10,15 @@ from collections.abc import Container, Iterator
 from pathlib import PurePosixPath
 from typing import Final, NoReturn
 
-from services.shared.config.errors import ParseError, ValidationError
-from services.shared.config.options.node import Options
-from services.shared.config.schema.merging import merge_blocks
-from services.shared.config.schema.top_level import build_options
-from services.shared.config.syntax.parser import parse
-from services.shared.config.syntax.values import ConfigMap, Data, Value
-from services.shared.identity.passwords import is_bcrypt
-from services.shared.wire.quote import quote
-from services.shared.wire.site_settings import SettingsText
+from natsfleet.shared.config.errors import ParseError, ValidationError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.schema.merging import merge_blocks
+from natsfleet.shared.config.schema.top_level import build_options
+from natsfleet.shared.config.syntax.parser import parse
+from natsfleet.shared.config.syntax.values import ConfigMap, Data, Value
+from natsfleet.shared.identity.passwords import is_bcrypt
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.site_settings import SettingsText
 
 _LISTENERS: Final = (
     "listen host net port client_advertise tls allow_non_tls mqtt websocket ws "

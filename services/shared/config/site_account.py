@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.shared.config.options.node import Options
-from services.shared.wire.edge import SITE_USER
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.wire.edge import SITE_USER
 
 
 def bind_site_account(options: Options) -> Options:

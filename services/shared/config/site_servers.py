@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-from services.shared.wire.edge import NAME_CHARS_MAX, is_name
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.edge import NAME_CHARS_MAX, is_name
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 SERVERS_MAX: Final = 15
 REPLICAS: Final = 3

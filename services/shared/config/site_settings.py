@@ -7,17 +7,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import FileError, ValidationError, describe_os_error
-from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.pem import parse_certificates
-from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.units import SECOND
-from services.shared.config.urls import parse_leaf_url
-from services.shared.wire.edge import SITE_USER
-from services.shared.wire.site_settings import Offer, SiteSettings, compute_digest, list_fingerprints
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.config.errors import FileError, ValidationError, describe_os_error
+from natsfleet.shared.config.options.leafnodes import RemoteOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.pem import parse_certificates
+from natsfleet.shared.config.syntax.includes import ReadFile
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.config.urls import parse_leaf_url
+from natsfleet.shared.wire.edge import SITE_USER
+from natsfleet.shared.wire.site_settings import Offer, SiteSettings, compute_digest, list_fingerprints
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 CONFIRMED_FILE: Final = "settings.json"
 TRIAL_FILE: Final = "settings.trial.json"
@@ -90,7 +90,7 @@ def apply_hub_access(options: Options, settings: SiteSettings, read_file: ReadFi
         return options
     new = _replace_urls(old, settings.urls) if settings.urls else old
     if settings.ca_pem and new.tls is not None and not has_own_ca(new):
-        from services.shared.config.schema.tls import TlsFileError, check_tls_files
+        from natsfleet.shared.config.schema.tls import TlsFileError, check_tls_files
 
         ca_file = f"{find_site_directory(options)}/{format_ca_name(settings.ca_pem)}"
         try:

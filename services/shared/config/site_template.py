@@ -8,22 +8,22 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.copy_rules import ANY_SITE, confine_copy
-from services.shared.config.declared_json import (
+from natsfleet.shared.config.copy_rules import ANY_SITE, confine_copy
+from natsfleet.shared.config.declared_json import (
     DOMAIN_PLACEHOLDER,
     SITE_PLACEHOLDER,
     build_fleet_block,
     read_field,
     set_field,
 )
-from services.shared.config.options.declarations import (
+from natsfleet.shared.config.options.declarations import (
     EdgeOptions,
     SiteCommands,
     SiteGrant,
     SiteStream,
     StreamDeclaration,
 )
-from services.shared.wire.edge import (
+from natsfleet.shared.wire.edge import (
     MIRROR_API,
     format_command_consumer,
     format_command_delivery,
@@ -31,9 +31,9 @@ from services.shared.wire.edge import (
     format_mirror_consumer,
     format_upward_prefix,
 )
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import CONFIRMED_KEY, COPY_KEY, UNSENT_KEY
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import CONFIRMED_KEY, COPY_KEY, UNSENT_KEY
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 TEMPLATE_BYTES_MAX: Final = 32 << 10
 """The hub sends a site its template in one INFO line."""

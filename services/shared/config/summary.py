@@ -7,11 +7,11 @@ from typing import Literal
 
 from msgspec import Struct
 
-from services.shared.config.load import demands_credentials
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.node import Options
-from services.shared.config.urls import parse_route_url
-from services.shared.identity.passwords import is_bcrypt
+from natsfleet.shared.config.load import demands_credentials
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.urls import parse_route_url
+from natsfleet.shared.identity.passwords import is_bcrypt
 
 Action = Literal["none", "reload", "restart", "invalid"]
 """What would bring the node up to date, from the least to the most severe. `invalid` means that nothing would."""

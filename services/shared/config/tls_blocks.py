@@ -7,8 +7,8 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
 
 
 def map_tls_blocks(options: Options, change: Callable[[TlsOptions], TlsOptions]) -> Options:

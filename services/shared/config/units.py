@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.shared.config.errors import ParseError
-from services.shared.wire.integers import parse_int64
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.wire.integers import parse_int64
+from natsfleet.shared.wire.quote import quote
 
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1

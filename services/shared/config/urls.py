@@ -12,8 +12,8 @@ from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.quote import quote
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.quote import quote
 
 LEAF_PORT: Final = 7422
 

@@ -10,22 +10,22 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from services.shared.config.callout_validation import check_callout
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.authorization import UserOptions
-from services.shared.config.options.node import Options
-from services.shared.config.urls import parse_leaf_url, redact_url, split_host_port
-from services.shared.config.value_validation import check_values
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.wire.lines import is_line_text
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.callout_validation import check_callout
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.authorization import UserOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.urls import parse_leaf_url, redact_url, split_host_port
+from natsfleet.shared.config.value_validation import check_values
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.wire.lines import is_line_text
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
-    from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
+    from natsfleet.shared.config.options.accounts import AccountOptions
+    from natsfleet.shared.config.options.cluster import ClusterOptions, GatewayOptions
+    from natsfleet.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+    from natsfleet.shared.config.options.listeners import MqttOptions, WebsocketOptions
 
 _PORT_MAX: Final = 65_535
 _RESERVED_DOMAINS: Final = ("ACK", "FC", "SNAPSHOT", "EVENT")
@@ -267,7 +267,7 @@ def _check_cluster(cluster: ClusterOptions) -> None:
     if cluster.name == "_":
         raise ValidationError('cluster name "_" is reserved')
     if cluster.compression.mode != "accept":
-        from services.shared.config.schema.compression import check_compression
+        from natsfleet.shared.config.schema.compression import check_compression
 
         check_compression(cluster.compression)
     if cluster.tls is not None and not cluster.tls.certificates:
@@ -331,11 +331,11 @@ def _check_leafnodes(leafnodes: LeafnodesOptions, options: Options) -> None:
             )
         seen.add(remote.identity)
         _check_urls(remote)
-    from services.shared.config.options.leafnodes import LeafnodesOptions
+    from natsfleet.shared.config.options.leafnodes import LeafnodesOptions
 
     for compression in (leafnodes.compression, *(remote.compression for remote in leafnodes.remotes)):
         if compression != LeafnodesOptions().compression:
-            from services.shared.config.schema.compression import check_compression
+            from natsfleet.shared.config.schema.compression import check_compression
 
             check_compression(compression)
     if leafnodes.port and leafnodes.tls is not None and not leafnodes.tls.certificates:
@@ -344,7 +344,7 @@ def _check_leafnodes(leafnodes: LeafnodesOptions, options: Options) -> None:
 
 
 def _check_gateway(gateway: GatewayOptions, options: Options) -> None:
-    from services.shared.config.options.cluster import GatewayOptions
+    from natsfleet.shared.config.options.cluster import GatewayOptions
 
     if gateway == GatewayOptions():
         return

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.node import Options
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 
 class _Quantity(NamedTuple):

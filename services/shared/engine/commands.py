@@ -8,8 +8,8 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
-from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson, StreamConfigJson
-from services.shared.engine.queries import ConsumerView, LetterBackup
+from natsfleet.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson, StreamConfigJson
+from natsfleet.shared.engine.queries import ConsumerView, LetterBackup
 
 Result_co = TypeVar("Result_co", covariant=True)
 

@@ -7,10 +7,10 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.engine.handover import AcceptInfo
-from services.shared.engine.mqtt import MqttEvent
-from services.shared.engine.views import SubscriptionView, Traffic
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.engine.handover import AcceptInfo
+from natsfleet.shared.engine.mqtt import MqttEvent
+from natsfleet.shared.engine.views import SubscriptionView, Traffic
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 class LatencySample(Struct, frozen=True):

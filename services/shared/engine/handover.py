@@ -8,7 +8,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.engine.native import CompiledPermissions
+from natsfleet.shared.engine.native import CompiledPermissions
 
 
 class ConnectOptions(Struct, frozen=True):

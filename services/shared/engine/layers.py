@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.engine.native import S2Session, TlsSession, WebsocketSession
+from natsfleet.shared.engine.native import S2Session, TlsSession, WebsocketSession
 
 LEAF_MESSAGE_BYTES_MAX: Final = 128 << 20
 """The largest inflated WebSocket message on a leafnode connection: nats-server puts all pending output into one."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.options.node import Options
-from services.shared.engine.handover import Settings, TimeoutOverrides
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.handover import Settings, TimeoutOverrides
+from natsfleet.shared.wire.times import format_go_duration
 
 _PINGS_MAX: Final = (1 << 32) - 1
 UNLIMITED_PAYLOAD: Final = (1 << 64) - 1

@@ -8,8 +8,8 @@ from typing import Final, Generic, Literal, TypeAlias, TypeVar
 
 from msgspec import Struct, field
 
-from services.shared.engine.documents import StreamConfigJson
-from services.shared.engine.queries import LimitUse, StreamState, StreamSurvey
+from natsfleet.shared.engine.documents import StreamConfigJson
+from natsfleet.shared.engine.queries import LimitUse, StreamState, StreamSurvey
 
 META: Final = 0
 """Group ID of the meta group."""

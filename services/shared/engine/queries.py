@@ -8,8 +8,8 @@ from typing import Generic, Literal, TypeAlias, TypeVar
 
 from msgspec import Raw, Struct, field
 
-from services.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
-from services.shared.engine.native import ConsumerPosition
+from natsfleet.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
+from natsfleet.shared.engine.native import ConsumerPosition
 
 
 class ApiError(Struct, frozen=True):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from services.shared.engine.native import CompiledPermissions, Mappings
-from services.shared.engine.rule_specs import DestinationSpec, MappingSpec, PermissionsSpec, ResponseSpec
+from natsfleet.shared.engine.native import CompiledPermissions, Mappings
+from natsfleet.shared.engine.rule_specs import DestinationSpec, MappingSpec, PermissionsSpec, ResponseSpec
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import SubjectMapping
-    from services.shared.identity.permissions import Permissions, SubjectPermission
+    from natsfleet.shared.config.options.accounts import SubjectMapping
+    from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
 
 
 def compile_permissions(permissions: Permissions) -> CompiledPermissions:

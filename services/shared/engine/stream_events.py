@@ -7,8 +7,8 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct, field
 
-from services.shared.engine.commands import SequenceRange
-from services.shared.engine.queries import ApiError
+from natsfleet.shared.engine.commands import SequenceRange
+from natsfleet.shared.engine.queries import ApiError
 
 IncidentKind: TypeAlias = Literal[
     "recovered",

@@ -7,9 +7,9 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.engine.handover import AcceptInfo
-from services.shared.engine.mqtt import MqttTotals
-from services.shared.engine.rule_specs import LatencySpec
+from natsfleet.shared.engine.handover import AcceptInfo
+from natsfleet.shared.engine.mqtt import MqttTotals
+from natsfleet.shared.engine.rule_specs import LatencySpec
 
 
 class Traffic(Struct, frozen=True):

@@ -6,9 +6,9 @@ import os
 from contextlib import suppress
 from typing import Final
 
-from services.shared.files.atomic_write import fsync_directory, write_atomically
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.shared.files.atomic_write import fsync_directory, write_atomically
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
 
 _SUFFIX: Final = ".jwt"
 _DELETED: Final = ".deleted"

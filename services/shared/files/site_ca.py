@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from services.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
 
 _CERTIFICATE_END: Final = "-----END CERTIFICATE-----"
 

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.identity.distinguished_names import ATTRIBUTE_TYPES, DistinguishedName
-from services.shared.identity.errors import CertificateError
-from services.shared.identity.teletex import recode_teletex_strings
+from natsfleet.shared.identity.distinguished_names import ATTRIBUTE_TYPES, DistinguishedName
+from natsfleet.shared.identity.errors import CertificateError
+from natsfleet.shared.identity.teletex import recode_teletex_strings
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate, Name
 
 # Some public roots have the serial number 0. The TLS library accepts them, and `cryptography` would warn on stderr.
-warnings.filterwarnings("ignore", message="Parsed a .*serial number", module=r"services\.")
+warnings.filterwarnings("ignore", message="Parsed a .*serial number", module=r"natsfleet\.")
 
 Attribute: TypeAlias = tuple[str, str | bytes]
 """A subject attribute: dotted OID and value."""

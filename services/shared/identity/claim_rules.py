@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
-from services.shared.identity.jwt_validation import get_claim, get_strings
-from services.shared.subjects.permission_entries import find_entry_error
-from services.shared.subjects.tokens import is_valid_subject
-from services.shared.wire.quote import quote
+from natsfleet.shared.identity.jwt_validation import get_claim, get_strings
+from natsfleet.shared.subjects.permission_entries import find_entry_error
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.wire.quote import quote
 
 ALL_KEYS: Final = "*"
 INFO_BYTES_MAX: Final = 8 * 1024

@@ -11,7 +11,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from services.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.errors import ClaimsError
 
 _Int: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)] | None
 _Text: TypeAlias = str | None

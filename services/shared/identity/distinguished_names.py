@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
-from services.shared.identity.errors import NameSyntaxError
+from natsfleet.shared.identity.errors import NameSyntaxError
 
 RelativeName: TypeAlias = frozenset[tuple[str, str]]
 DistinguishedName: TypeAlias = tuple[RelativeName, ...]

@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn
 from jwt import PyJWS, PyJWTError
 from jwt.algorithms import Algorithm
 
-from services.shared.identity.nkeys import public_key, sign, verify
+from natsfleet.shared.identity.nkeys import public_key, sign, verify
 
 ALGORITHM: Final = "ed25519-nkey"
 

@@ -13,11 +13,11 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
-from services.shared.identity.claim_types import check_claim_types
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.nkeys import KeyKind, decode_raw_url, find_decorated, is_public
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.shared.identity.claim_types import check_claim_types
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.nkeys import KeyKind, decode_raw_url, find_decorated, is_public
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 T = TypeVar("T")
 
@@ -111,7 +111,7 @@ def extract_jwt(text: str) -> str:
 def verify_jwt(token: str, kind: str) -> Claims:
     """Decode a JWT of type `kind`, such as `account`. Raise ClaimsError for a bad format, signature or type."""
     # Imported lazily because PyJWT loads the cryptography package.
-    from services.shared.identity.jwt_signatures import has_valid_signature
+    from natsfleet.shared.identity.jwt_signatures import has_valid_signature
 
     if len(token) > TOKEN_CHARS_MAX:
         raise ClaimsError(f"token size {len(token)} exceeds maximum of {TOKEN_CHARS_MAX} bytes")

@@ -15,8 +15,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.identity.errors import NkeyError
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.telemetry.redaction import repr_without
 
 _DASHES: Final = "---"
 _TOKEN: Final = re.compile(r"[\w\-.=]+")

@@ -8,8 +8,8 @@ from typing import Final
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
 
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind, decode_public, decode_seed
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import KeyKind, decode_public, decode_seed
 
 NONCE_BYTES: Final = 24
 _VERSION: Final = b"xkv1"

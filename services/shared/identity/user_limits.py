@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.identity.claim_rules import permission_errors
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import get_claim, get_objects, get_strings
-from services.shared.identity.permissions import (
+from natsfleet.shared.identity.claim_rules import permission_errors
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import get_claim, get_objects, get_strings
+from natsfleet.shared.identity.permissions import (
     RESPONSES_EXPIRES_NS_DEFAULT,
     RESPONSES_MAX_DEFAULT,
     UNLIMITED,
@@ -23,7 +23,7 @@ from services.shared.identity.permissions import (
     ResponsePermission,
     SubjectPermission,
 )
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 LIMIT_MAX: Final = (1 << 31) - 1
 _TIME: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9]):([0-5][0-9])")

@@ -11,8 +11,8 @@ from typing import Final
 
 import trio
 
-from services.shared.linux.process import cpu_limit
-from services.shared.net.turns import Turns
+from natsfleet.shared.linux.process import cpu_limit
+from natsfleet.shared.net.turns import Turns
 
 THREAD_BATCH_MIN: Final = 4
 BATCH_MAX: Final = 8

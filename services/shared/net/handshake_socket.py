@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from services.shared.linux.sockets import has_hung_up, input_age_s
+from natsfleet.shared.linux.sockets import has_hung_up, input_age_s
 
 Connection: TypeAlias = socket.socket | trio.socket.SocketType
 

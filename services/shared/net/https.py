@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.pem import CERTIFICATE, PemBlock
-from services.shared.linux.process import create_memory_file, format_descriptor_path
-from services.shared.net.tls_files import CertificatePair, load_pairs, load_roots
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.pem import CERTIFICATE, PemBlock
+from natsfleet.shared.linux.process import create_memory_file, format_descriptor_path
+from natsfleet.shared.net.tls_files import CertificatePair, load_pairs, load_roots
 
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 _SUITES: Final = {

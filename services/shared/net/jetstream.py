@@ -14,9 +14,9 @@ from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo, SequencePair
-from services.shared.wire.untrusted_json import BYTES_MAX, InvalidJsonError, decode_json
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo, SequencePair
+from natsfleet.shared.wire.untrusted_json import BYTES_MAX, InvalidJsonError, decode_json
 
 T = TypeVar("T")
 

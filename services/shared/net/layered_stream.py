@@ -11,11 +11,11 @@ from typing import Final
 
 import trio
 
-from services.shared.engine.layers import Layers
-from services.shared.engine.native import S2Error, S2Session, TlsError, TlsSession, WebsocketError, WebsocketSession
-from services.shared.linux.sockets import read_rtt_s
-from services.shared.net.handshake_socket import Connection, HandshakeSocket, TimeLimit
-from services.shared.net.tls import ByteStream, SecureStream, send_all, tls_handshake
+from natsfleet.shared.engine.layers import Layers
+from natsfleet.shared.engine.native import S2Error, S2Session, TlsError, TlsSession, WebsocketError, WebsocketSession
+from natsfleet.shared.linux.sockets import read_rtt_s
+from natsfleet.shared.net.handshake_socket import Connection, HandshakeSocket, TimeLimit
+from natsfleet.shared.net.tls import ByteStream, SecureStream, send_all, tls_handshake
 
 ROUND_TRIPS: Final = 3
 """A TLS 1.2 handshake takes two round trips, and a lost packet takes another."""

@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
-from services.shared.identity.passwords import matches_bcrypt, matches_plain
-from services.shared.linux.process import cpu_limit
-from services.shared.net.turns import LATE_S, Turns
+from natsfleet.shared.identity.passwords import matches_bcrypt, matches_plain
+from natsfleet.shared.linux.process import cpu_limit
+from natsfleet.shared.net.turns import LATE_S, Turns
 
 BACKLOG_MAX: Final = 4
 """Number of passwords that wait for each thread, above which listeners slow down."""

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 import trio
 
-from services.shared.net.requester import Inbox
+from natsfleet.shared.net.requester import Inbox
 
 Reply = TypeVar("Reply")
 

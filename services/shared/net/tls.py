@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Final, Literal, Protocol, TypeAlias
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.certificates import CertificatePair
-from services.shared.engine.native import NotTlsError, TlsClient, TlsError, TlsServer, TlsSession, spki_sha256
-from services.shared.net.handshake_batches import handshake_batches
-from services.shared.net.tls_files import load_pairs, load_roots
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.engine.certificates import CertificatePair
+from natsfleet.shared.engine.native import NotTlsError, TlsClient, TlsError, TlsServer, TlsSession, spki_sha256
+from natsfleet.shared.net.handshake_batches import handshake_batches
+from natsfleet.shared.net.tls_files import load_pairs, load_roots
 
 if TYPE_CHECKING:
-    from services.shared.config.options.tls import TlsOptions
-    from services.shared.engine.native import TlsServer, TlsSession
+    from natsfleet.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.engine.native import TlsServer, TlsSession
 
 LinkKind: TypeAlias = Literal["Client", "Router", "Gateway", "Leafnode"]
 """A kind of connection, as nats-server names it in logs and events."""

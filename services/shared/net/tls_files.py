@@ -8,9 +8,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.errors import describe_os_error
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.pem import PemBlock, PemError, parse_certificates, parse_chain, parse_key
+from natsfleet.shared.config.errors import describe_os_error
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.pem import PemBlock, PemError, parse_certificates, parse_chain, parse_key
 
 _SYSTEM_BUNDLES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",

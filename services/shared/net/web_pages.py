@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from services.shared.wire.origins import ANY_ORIGIN, Origin, parse_origin
+from natsfleet.shared.wire.origins import ANY_ORIGIN, Origin, parse_origin
 
 _PRIVATE_SUFFIXES: Final = (".localhost", ".local", ".internal", ".home.arpa", ".svc")
 """Nobody can register a name below these in the public DNS."""

@@ -18,8 +18,8 @@ from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from services.shared.net.https import ServerContexts
-from services.shared.net.web_pages import PageGuard
+from natsfleet.shared.net.https import ServerContexts
+from natsfleet.shared.net.web_pages import PageGuard
 
 FIRST_REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 768

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from services.shared.system.causes import Cause
-from services.shared.system.reports import Harm
+from natsfleet.shared.system.causes import Cause
+from natsfleet.shared.system.reports import Harm
 
 
 class Rule(NamedTuple):

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from services.shared.system.reports import SITE_LISTED_MAX, EdgeSite, SiteBacklog, SiteStatus
+from natsfleet.shared.system.reports import SITE_LISTED_MAX, EdgeSite, SiteBacklog, SiteStatus
 
 
 def combine_members(reported: Iterable[EdgeSite]) -> list[EdgeSite]:

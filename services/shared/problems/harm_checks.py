@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from services.shared.problems.causes import RULES, Rule
-from services.shared.problems.formatting import format_bytes, format_duration
-from services.shared.problems.kinds import Problem, build_problem
-from services.shared.problems.stall import explain_stall
-from services.shared.system.reports import Harm, JetStreamReport, LimitUse, Process, RouterReport, StreamName
+from natsfleet.shared.problems.causes import RULES, Rule
+from natsfleet.shared.problems.formatting import format_bytes, format_duration
+from natsfleet.shared.problems.kinds import Problem, build_problem
+from natsfleet.shared.problems.stall import explain_stall
+from natsfleet.shared.system.reports import Harm, JetStreamReport, LimitUse, Process, RouterReport, StreamName
 
 _RULES: Final[Mapping[str, Rule]] = {str(cause): rule for cause, rule in RULES.items()}
 _CONCERNS: Final = {
@@ -68,7 +68,7 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
     yield from _check_leafnode_names(nodes)
     yield from _check_declarations(nodes)
     if hubs := [node.router for node in nodes if node.router and node.router.has_sites]:
-        from services.shared.problems.site_checks import check_sites  # Lazy import: only a hub needs it.
+        from natsfleet.shared.problems.site_checks import check_sites  # Lazy import: only a hub needs it.
 
         yield from check_sites(hubs, now_s)
     for node in nodes:

@@ -8,8 +8,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.system.reports import StreamName
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.shared.system.reports import StreamName
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 Severity: TypeAlias = Literal["critical", "warning"]
 

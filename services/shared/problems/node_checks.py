@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Mapping
 from typing import Final
 
-from services.shared.problems.formatting import format_bytes, format_duration
-from services.shared.problems.kinds import Problem, build_problem
-from services.shared.system.reports import DISK_LOW_SHARE, Expiry, JetStreamReport, RouterReport, StreamName
-from services.shared.wire.plurals import counted
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.shared.problems.formatting import format_bytes, format_duration
+from natsfleet.shared.problems.kinds import Problem, build_problem
+from natsfleet.shared.system.reports import DISK_LOW_SHARE, Expiry, JetStreamReport, RouterReport, StreamName
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 FORECAST_S: Final = 4 * 3600
 WAL_BYTES_MAX: Final = 2 << 30

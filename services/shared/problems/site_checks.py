@@ -6,11 +6,11 @@ from collections.abc import Container, Iterable, Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from services.shared.problems.clustered_sites import combine_members
-from services.shared.problems.formatting import format_bytes, format_duration
-from services.shared.problems.kinds import Problem, build_problem
-from services.shared.system.reports import EdgeSite, RouterReport, SiteBacklog, StreamName
-from services.shared.wire.plurals import counted
+from natsfleet.shared.problems.clustered_sites import combine_members
+from natsfleet.shared.problems.formatting import format_bytes, format_duration
+from natsfleet.shared.problems.kinds import Problem, build_problem
+from natsfleet.shared.system.reports import EdgeSite, RouterReport, SiteBacklog, StreamName
+from natsfleet.shared.wire.plurals import counted
 
 WARNING_SHARE: Final = 0.75
 """The warning comes when the oldest unsent message has reached this share of its stream's `max_age`."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from services.shared.problems.harm_checks import NodeReports, check_nodes
-from services.shared.problems.kinds import KINDS, Problem, build_problem
-from services.shared.problems.node_checks import check_credentials, check_jetstream, check_router
-from services.shared.system.reports import (
+from natsfleet.shared.problems.harm_checks import NodeReports, check_nodes
+from natsfleet.shared.problems.kinds import KINDS, Problem, build_problem
+from natsfleet.shared.problems.node_checks import check_credentials, check_jetstream, check_router
+from natsfleet.shared.system.reports import (
     SITE_LISTED_MAX,
     Disk,
     JetStreamReport,

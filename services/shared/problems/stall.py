@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from services.shared.problems.formatting import format_duration
-from services.shared.system.reports import BlockingKey, ConsumerStatus, Trend
-from services.shared.wire.plurals import counted
-from services.shared.wire.quote import quote
+from natsfleet.shared.problems.formatting import format_duration
+from natsfleet.shared.system.reports import BlockingKey, ConsumerStatus, Trend
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote
 
 
 def explain_stall(consumer: ConsumerStatus) -> str:

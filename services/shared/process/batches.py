@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from services.shared.process.steps import Steps, run_at_once
+from natsfleet.shared.process.steps import Steps, run_at_once
 
 T = TypeVar("T")
 

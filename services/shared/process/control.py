@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.shared.config.options.node import Options
-from services.shared.process.option_edits import EditedOptions, OptionEdits, list_edits, without_lists
-from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import NOTHING, About, Level, Logger
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.option_edits import EditedOptions, OptionEdits, list_edits, without_lists
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.telemetry.log import NOTHING, About, Level, Logger
 
 if TYPE_CHECKING:
-    from services.shared.config.jwt.account_changes import AccountChanges
-    from services.shared.config.options.accounts import AccountOptions
-    from services.shared.wire.site_settings import ToHub, ToSite
+    from natsfleet.shared.config.jwt.account_changes import AccountChanges
+    from natsfleet.shared.config.options.accounts import AccountOptions
+    from natsfleet.shared.wire.site_settings import ToHub, ToSite
 
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
 LOG_PENDING_BYTES_MAX: Final = 1024 * 1024

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from services.shared.config.options.node import Options
-from services.shared.process.control import (
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import (
     AccountLookupDone,
     ChangeAccounts,
     ChannelClosedError,
@@ -87,7 +87,7 @@ async def _read_commands(
                 case Start():
                     continue
                 case ChangeAccounts():
-                    from services.shared.config.jwt.account_changes import AccountTable
+                    from natsfleet.shared.config.jwt.account_changes import AccountTable
 
                     table = table or AccountTable(options)
                     table.apply(record.changes)

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from services.shared.linux.process_table import list_open_files, list_private_roots
-from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey, is_listening
-from services.shared.process.readiness import LINK, LINKED_PREFIX, SHARED_MEMORY_DIR, is_locked, is_run_dir
-from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.linux.process_table import list_open_files, list_private_roots
+from natsfleet.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey, is_listening
+from natsfleet.shared.process.readiness import LINK, LINKED_PREFIX, SHARED_MEMORY_DIR, is_locked, is_run_dir
+from natsfleet.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 DATA_DIR_VARIABLE: Final = "NATSFLEET_DATA_DIR"
 """Set by the image. It makes the commands act on the container's node, whose roles may share this directory."""

@@ -13,7 +13,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from services.shared.linux.sockets import format_abstract_address
+from natsfleet.shared.linux.sockets import format_abstract_address
 
 KEY_SUFFIX: Final = ".maintenance"
 LINK_ROLE: Final = "maintenance"

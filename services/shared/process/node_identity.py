@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from services.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
-from services.shared.process.role_plan import Identity
+from natsfleet.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
+from natsfleet.shared.process.role_plan import Identity
 
 
 def make_identity(*, server_name: str) -> Identity:

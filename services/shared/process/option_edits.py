@@ -12,9 +12,9 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.authorization import UserOptions
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.authorization import UserOptions
+from natsfleet.shared.config.options.node import Options
 
 EDITS_PER_PART: Final = 256
 _T = TypeVar("_T")

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.process.control import (
+from natsfleet.shared.process.control import (
     FRAME_BYTES_MAX,
     LENGTH_BYTES,
     ChannelClosedError,
@@ -19,7 +19,7 @@ from services.shared.process.control import (
     Start,
     decode_record,
 )
-from services.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.role_plan import RolePlan
 
 SOCKETS_MAX: Final = 128
 _FD_MARKER: Final = b"\0"

@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.linux.process import read_pid_namespace
+from natsfleet.shared.linux.process import read_pid_namespace
 
 SUPERVISOR: Final = "supervisor"
 _TEMPORARY_PREFIX: Final = "natsfleet-"

@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.options.node import Options
 
 ROUTER_ROLE: Final = "router"
 JETSTREAM_ROLE: Final = "jetstream_node"

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import Final
 
-from services.shared.linux.process import open_pipe
+from natsfleet.shared.linux.process import open_pipe
 
 _READ_BYTES: Final = 512
 

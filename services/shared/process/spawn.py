@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec import Struct
 
-from services.shared.linux.process import (
+from natsfleet.shared.linux.process import (
     ParentGoneError,
     find_descriptor_bound,
     open_pipe,
@@ -29,10 +29,10 @@ from services.shared.linux.process import (
     set_parent_death_signal,
     set_process_name,
 )
-from services.shared.process import garbage
+from natsfleet.shared.process import garbage
 
 if TYPE_CHECKING:
-    from services.shared.process.role_plan import RolePlan
+    from natsfleet.shared.process.role_plan import RolePlan
 
 EXIT_CRASHED: Final = 70
 _IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPIPE)
@@ -108,7 +108,7 @@ def _child_main(module: str, *, comm: str, title: str, control: int, output: int
     except BaseException as error:
         import traceback
 
-        from services.shared.telemetry.boundary import append_to_report_file
+        from natsfleet.shared.telemetry.boundary import append_to_report_file
 
         traceback.print_exc()
         append_to_report_file(f"the shared state of {comm}", error, on_error=print)
@@ -164,8 +164,8 @@ def _import_run(module: str) -> Callable[[RolePlan], int]:
 
 def _wait_for_plan(control: int) -> RolePlan | None:
     """Return the plan, or None if the parent does not need this role."""
-    from services.shared.process.control import ChannelClosedError
-    from services.shared.process.plan_transfer import receive_plan
+    from natsfleet.shared.process.control import ChannelClosedError
+    from natsfleet.shared.process.plan_transfer import receive_plan
 
     try:
         return receive_plan(control)

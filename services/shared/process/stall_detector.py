@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.shared.engine.long_steps import LongStep
-from services.shared.engine.native import Watchdog, set_thread_name
-from services.shared.process.control import ControlChannel
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import NOTHING, About, Logger
-from services.shared.wire.quote import quote
+from natsfleet.shared.engine.long_steps import LongStep
+from natsfleet.shared.engine.native import Watchdog, set_thread_name
+from natsfleet.shared.process.control import ControlChannel
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import NOTHING, About, Logger
+from natsfleet.shared.wire.quote import quote
 
 LOG_INTERVAL_NS: Final = 60_000_000_000
 """Within this time, one activity of a thread is logged again only for a step that is twice as long."""

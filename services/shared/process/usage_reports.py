@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from services.shared.linux.usage import NodeUsage
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.linux.usage import NodeUsage
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 REPORT_INTERVAL_S: Final = 2.0
 REPORT_LIFETIME_S: Final = 10.0

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from services.shared.linux.process import read_uptime_ns
+from natsfleet.shared.linux.process import read_uptime_ns
 
 SKEW_NS: Final = 5_000_000_000
 """A smaller difference between two clocks is not a step."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from services.shared.profiling.pprof import Function, Location, Sample
+from natsfleet.shared.profiling.pprof import Function, Location, Sample
 
 Row: TypeAlias = tuple[str, bool, int, list[int], int, int]
 """Thread name, is main thread, Python stack ID, location indexes, sample count, nanoseconds."""

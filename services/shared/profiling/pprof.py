@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, field
 
-from services.shared.wire.integers import encode_varint
+from natsfleet.shared.wire.integers import encode_varint
 
 Function: TypeAlias = tuple[str, str, int]
 """Function name, file and line. The file may be empty and the line 0."""

@@ -15,11 +15,11 @@ from typing import Final
 
 import trio
 
-from services.shared.engine.native import Profile as NativeSampler
-from services.shared.engine.native import profile_tick
-from services.shared.linux.usage import count_threads, read_memory_map
-from services.shared.profiling.merged_stacks import format_threads, merge_samples
-from services.shared.profiling.pprof import Function, Location, Profile, Sample, ValueType, encode_pprof
+from natsfleet.shared.engine.native import Profile as NativeSampler
+from natsfleet.shared.engine.native import profile_tick
+from natsfleet.shared.linux.usage import count_threads, read_memory_map
+from natsfleet.shared.profiling.merged_stacks import format_threads, merge_samples
+from natsfleet.shared.profiling.pprof import Function, Location, Profile, Sample, ValueType, encode_pprof
 
 _HEAD: Final = re.compile(r"[0-9a-f]+-[0-9a-f]+ (\S+) \S+ \S+ \d+ *(.*)")
 _RESIDENT: Final = re.compile(r"Rss: +(\d+) kB")

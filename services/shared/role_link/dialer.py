@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.process.role_plan import RolePlan
-from services.shared.role_link.fd_passing import RENDEZVOUS, send_link
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.role_link.fd_passing import RENDEZVOUS, send_link
+from natsfleet.shared.telemetry.log import Logger
 
 REDIAL_S: Final = 0.1
 REFUSED_REDIAL_S: Final = 2.0
@@ -35,7 +35,7 @@ class LinkDialer:
         role = role or self._plan.role
         if self._rendezvous is not None:
             return send_link(self._rendezvous, role)
-        from services.shared.role_link import handshake  # Only separately started roles load it.
+        from natsfleet.shared.role_link import handshake  # Only separately started roles load it.
 
         options = self._plan.options
         link = handshake.connect(handshake.router_address(options))
@@ -57,7 +57,7 @@ class LinkDialer:
         """Log a failed dial unless it repeats the last error, and return the retry delay in seconds."""
         if not self.blocks:
             return REDIAL_S
-        from services.shared.role_link.handshake import HandshakeError, router_address
+        from natsfleet.shared.role_link.handshake import HandshakeError, router_address
 
         if str(error) != self._failure:
             self._failure = str(error)

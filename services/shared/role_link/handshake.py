@@ -21,12 +21,12 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from services.shared.config.options.node import LinkAddress, Options
-from services.shared.linux.sockets import enable_keepalive, format_abstract_address, read_peer_uid
-from services.shared.net.listeners import ListenError, open_listener
-from services.shared.process.role_plan import Identity
-from services.shared.role_link.fd_passing import enlarge_send_buffer
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.config.options.node import LinkAddress, Options
+from natsfleet.shared.linux.sockets import enable_keepalive, format_abstract_address, read_peer_uid
+from natsfleet.shared.net.listeners import ListenError, open_listener
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.role_link.fd_passing import enlarge_send_buffer
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 VERSION: Final = 1
 TIMEOUT_S: Final = 3.0

@@ -6,9 +6,9 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from services.shared.engine.handover import Admission, ConnKind
-from services.shared.engine.handover import ConnectOptions as ProtocolOptions
-from services.shared.engine.limits import UNLIMITED_PAYLOAD, UNLIMITED_SUBSCRIPTIONS
+from natsfleet.shared.engine.handover import Admission, ConnKind
+from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
+from natsfleet.shared.engine.limits import UNLIMITED_PAYLOAD, UNLIMITED_SUBSCRIPTIONS
 
 FIRST_LINK_CID: Final = 1 << 62
 """First connection ID for role links, far above any client ID."""

@@ -6,7 +6,7 @@ import socket
 
 import trio
 
-from services.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.role_link.dialer import LinkDialer
 
 
 async def dial_router(dialer: LinkDialer) -> socket.socket:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from itertools import compress
 from typing import Final, NamedTuple
 
-from services.shared.subjects.tokens import covers
+from natsfleet.shared.subjects.tokens import covers
 
 LAYOUTS_MAX: Final = 512
 TOO_MANY_LAYOUTS: Final = f"more than {LAYOUTS_MAX} different arrangements of wildcards"

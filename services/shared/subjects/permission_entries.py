@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from services.shared.subjects.tokens import is_valid_subject
-from services.shared.subjects.transform import TOKENS_MAX
-from services.shared.wire.quote import quote
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.subjects.transform import TOKENS_MAX
+from natsfleet.shared.wire.quote import quote
 
 
 class PermissionEntry(NamedTuple):

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Final, Protocol
 
-from services.shared.subjects.tokens import wildcard_count
-from services.shared.wire.integers import parse_int64
+from natsfleet.shared.subjects.tokens import wildcard_count
+from natsfleet.shared.wire.integers import parse_int64
 
 TOKENS_MAX: Final = 255
 WEIGHT_MAX: Final = 100
@@ -35,8 +35,8 @@ class Destination(Protocol):
 
 def find_mapping_error(*, source: str, destinations: Iterable[Destination]) -> str | None:
     """Return the first error in a mapping, or None. The caller adds the context."""
-    from services.shared.engine.native import Mappings
-    from services.shared.engine.rule_specs import DestinationSpec, MappingSpec
+    from natsfleet.shared.engine.native import Mappings
+    from natsfleet.shared.engine.rule_specs import DestinationSpec, MappingSpec
 
     specs = [
         DestinationSpec(
@@ -54,7 +54,7 @@ def find_mapping_error(*, source: str, destinations: Iterable[Destination]) -> s
 
 def find_transform_error(*, source: str, destination: str) -> str | None:
     """Return why `source` cannot be mapped to `destination`, or None if it can."""
-    from services.shared.engine.native import find_transform_error
+    from natsfleet.shared.engine.native import find_transform_error
 
     return find_transform_error(_encode(source), _encode(destination))
 
@@ -86,7 +86,7 @@ def find_import_error(*, subject: str, to: str) -> str | None:
 
 def find_reference(token: str) -> int | None:
     """Return the number in `$n` or `{{wildcard(n)}}`, or None for any other token."""
-    from services.shared.engine.native import find_wildcard_reference
+    from natsfleet.shared.engine.native import find_wildcard_reference
 
     return find_wildcard_reference(_encode(token))
 

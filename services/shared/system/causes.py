@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, Literal, TypeAlias
 
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 Cause: TypeAlias = Literal[
     "account_connections",

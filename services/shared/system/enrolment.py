@@ -8,7 +8,7 @@ from typing import Final, Literal, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 ENDPOINT: Final = "EDGE"
 """The last token of the request subject, `$SYS.REQ.SERVER.<id>.EDGE`."""

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.system.server_info import ServerBlock
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.system.server_info import ServerBlock
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.times import rfc3339
 
 CLIENT_CONNECT: Final = "io.nats.server.advisory.v1.client_connect"
 CLIENT_DISCONNECT: Final = "io.nats.server.advisory.v1.client_disconnect"

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from services.shared.engine.views import Refusals
-from services.shared.system.causes import Cause
-from services.shared.system.reports import Harm
+from natsfleet.shared.engine.views import Refusals
+from natsfleet.shared.system.causes import Cause
+from natsfleet.shared.system.reports import Harm
 
 WINDOW_S: Final = 300
 BUCKET_S: Final = 10

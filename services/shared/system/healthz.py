@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct, field
 
-from services.shared.system.requests import RequestOptions
+from natsfleet.shared.system.requests import RequestOptions
 
 
 class HealthzOptions(RequestOptions, frozen=True, kw_only=True):

@@ -7,10 +7,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.edge import parse_upward_prefix
-from services.shared.wire.times import ZERO_TIME
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.edge import parse_upward_prefix
+from natsfleet.shared.wire.times import ZERO_TIME
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 HEARTBEAT_TIMEOUT_NS: Final = 15_000_000_000
 """By default an origin sends a heartbeat at least every 10 s; after this long without one it counts as disconnected."""

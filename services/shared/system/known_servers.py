@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 SERVER_TIMEOUT_NS: Final = 150_000_000_000
 """A server is removed after this long without a heartbeat."""

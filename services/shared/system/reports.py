@@ -9,7 +9,7 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from services.shared.system.jetstream_status import CatchUp
+from natsfleet.shared.system.jetstream_status import CatchUp
 
 EXPIRY_WARNING_S: Final = 14 * 86_400
 FINDINGS_MAX: Final = 2000

@@ -12,11 +12,11 @@ from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from services.shared.process.garbage import gc_paused
-from services.shared.process.steps import Steps, run_at_once
-from services.shared.system.server_info import ServerBlock, ServerInfo
-from services.shared.wire.go_json.decoding import decode_request
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.process.garbage import gc_paused
+from natsfleet.shared.process.steps import Steps, run_at_once
+from natsfleet.shared.system.server_info import ServerBlock, ServerInfo
+from natsfleet.shared.wire.go_json.decoding import decode_request
+from natsfleet.shared.wire.json_text import encode_json
 
 _REQUEST_BYTES_MAX: Final = 1 << 20
 """Larger requests are rejected without being parsed."""
@@ -74,7 +74,7 @@ def encode_response(text: bytes, *, request_headers: bytes) -> dict[str, bytes]:
     if not accepted:
         return {"headers": b"", "body": text}
     if b"snappy" in accepted or b"s2" in accepted:
-        from services.shared.engine.native import S2Session
+        from natsfleet.shared.engine.native import S2Session
 
         return {"headers": _block(b"snappy"), "body": S2Session.encode_snappy(text)}
     if b"gzip" in accepted:

@@ -8,11 +8,11 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.node import FeatureFlags, Options
-from services.shared.process.role_plan import Identity
-from services.shared.telemetry.release import COMPATIBLE_RELEASE
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.cluster.advertised import configured_cluster
+from natsfleet.shared.config.options.node import FeatureFlags, Options
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
+from natsfleet.shared.wire.times import rfc3339
 
 JETSTREAM_FLAGS: Final = 1
 """The `flags` value of a server with JetStream enabled."""

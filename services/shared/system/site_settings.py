@@ -10,10 +10,10 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from services.shared.system.enrolment import SiteRecord
-from services.shared.system.reports import SiteStatus
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.site_settings import (
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.system.reports import SiteStatus
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.site_settings import (
     CONFIRM_DEFAULT_S,
     LOG_LINES_MAX,
     ConfirmSeconds,

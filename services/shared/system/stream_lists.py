@@ -9,8 +9,8 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from services.shared.system.jetstream_status import Source
-from services.shared.system.reports import ConsumerStatus
+from natsfleet.shared.system.jetstream_status import Source
+from natsfleet.shared.system.reports import ConsumerStatus
 
 BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Final
 
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.telemetry.log import Logger
 
 DESCRIPTION: Final = "internal error; see the server log"
 """What the sender of a failed request is told."""

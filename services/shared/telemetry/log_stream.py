@@ -14,8 +14,8 @@ import time
 from collections import deque
 from typing import Final
 
-from services.shared.linux.process import format_descriptor_path
-from services.shared.telemetry.log import (
+from natsfleet.shared.linux.process import format_descriptor_path
+from natsfleet.shared.telemetry.log import (
     SUPERVISOR,
     Level,
     LineStyle,

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 
-from services.shared.telemetry.log import Level, sanitize_line
+from natsfleet.shared.telemetry.log import Level, sanitize_line
 
 LOCAL_PATHS: Final = ("/dev/log", "/var/run/syslog", "/var/run/log")
 _FACILITY_DAEMON: Final = 3 << 3

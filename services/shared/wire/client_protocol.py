@@ -11,7 +11,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from services.shared.wire.lines import encode_operation
+from natsfleet.shared.wire.lines import encode_operation
 
 _MESSAGE_OPERATIONS: Final = (b"MSG", b"HMSG")
 

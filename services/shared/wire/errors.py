@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 INTERNAL_ERROR: Final = "Internal Error"
 """The server failed while it handled this connection. Its log has the traceback. Closes: Internal Error."""

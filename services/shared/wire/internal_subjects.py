@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from services.shared.wire.lines import escape_argument
+from natsfleet.shared.wire.lines import escape_argument
 
 CLUSTER_PREFIX: Final = "$NF."
 NODE_PREFIX: Final = "$NF.NODE."

@@ -8,7 +8,7 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 STAGED_KEY: Final = "natsfleet.migrating"
 STALE_READS_KEY: Final = "natsfleet.stale_reads"

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 _BREAK: Final = re.compile(r"[\r\n\0]")
 _SEPARATOR: Final = re.compile(r"[ \t\r\n\0]")

@@ -12,7 +12,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 CONTROL_PREFIX: Final = b'{"site_control":'
 """How the argument of such an INFO line starts."""

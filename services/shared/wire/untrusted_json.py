@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, TypeVar, overload
 
 import msgspec
 
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 T = TypeVar("T")
 

@@ -10,11 +10,11 @@ import os
 import signal
 from typing import Final
 
-from services.shared.process.control import ChannelClosedError, ControlChannel, ToRole, ToSupervisor
-from services.shared.process.plan_transfer import send_plan
-from services.shared.process.role_plan import RolePlan
-from services.shared.process.spawn import ForkedRole, fork_role
-from services.supervisor.node.roles import RoleSpec
+from natsfleet.shared.process.control import ChannelClosedError, ControlChannel, ToRole, ToSupervisor
+from natsfleet.shared.process.plan_transfer import send_plan
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.spawn import ForkedRole, fork_role
+from natsfleet.supervisor.node.roles import RoleSpec
 
 OUTPUT_LINE_BYTES_MAX: Final = 8_192
 _READ_BYTES: Final = 65_536

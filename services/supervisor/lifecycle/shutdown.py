@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.supervisor.node.roles import RoleSpec
+from natsfleet.supervisor.node.roles import RoleSpec
 
 CLOSE_TIMEOUT_NS: Final = 1_000_000_000
 """Time for the routers to close their listeners, on a node without MQTT."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 
-from services.shared.config.callout_validation import callout_errors
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import (
+from natsfleet.shared.config.callout_validation import callout_errors
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import (
     ACCOUNT_SERVER_LISTENER,
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
@@ -19,10 +19,10 @@ from services.shared.process.role_plan import (
     WEBSOCKET_LISTENER,
     Identity,
 )
-from services.shared.telemetry.log import Level
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
-from services.shared.wire.quote import quote
-from services.supervisor.node.plan import NodePlan
+from natsfleet.shared.telemetry.log import Level
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.shared.wire.quote import quote
+from natsfleet.supervisor.node.plan import NodePlan
 
 RECOMMENDED_PAYLOAD_BYTES_MAX = 8 * 1024 * 1024
 _BCRYPT_PREFIX = "$2"
@@ -57,7 +57,7 @@ def startup_lines(options: Options, *, identity: Identity, commit: str) -> Itera
 
 def _operator_lines(options: Options) -> Iterator[Line]:
     """Yield the lines that describe the trusted operators."""
-    from services.shared.identity.jwt_validation import verify_jwt  # Lazy: only needed in operator mode.
+    from natsfleet.shared.identity.jwt_validation import verify_jwt  # Lazy: only needed in operator mode.
 
     for jwt in options.operators.jwts:
         claims = verify_jwt(jwt, "operator")
@@ -79,7 +79,7 @@ def list_trust_warnings(options: Options) -> list[str]:
 def _check_site_ca(options: Options) -> list[str]:
     if options.fleet.edge is None or not options.fleet.edge.ca_file:
         return []
-    from services.shared.files.site_ca import SiteCaError, read_site_ca  # Lazy: only a hub needs it.
+    from natsfleet.shared.files.site_ca import SiteCaError, read_site_ca  # Lazy: only a hub needs it.
 
     try:
         read_site_ca(options.fleet.edge.ca_file)
@@ -92,7 +92,7 @@ def _list_expired_operators(options: Options) -> list[str]:
     """Return a warning for each trusted operator whose JWT has expired."""
     if not options.operators.jwts:
         return []
-    from services.shared.identity.jwt_validation import verify_jwt  # Lazy: only needed in operator mode.
+    from natsfleet.shared.identity.jwt_validation import verify_jwt  # Lazy: only needed in operator mode.
 
     operators = (verify_jwt(jwt, "operator") for jwt in options.operators.jwts)
     return [
@@ -104,7 +104,7 @@ def _list_expired_operators(options: Options) -> list[str]:
 
 
 def _format_date(timestamp_s: int) -> str:
-    from services.shared.wire.times import SECOND_NS, rfc3339  # Lazy: only needed here.
+    from natsfleet.shared.wire.times import SECOND_NS, rfc3339  # Lazy: only needed here.
 
     text = rfc3339(timestamp_s * SECOND_NS)
     return f"{text[:10]} {text[11:19]} +0000 UTC"

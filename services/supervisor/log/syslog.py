@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.telemetry.log import SUPERVISOR, Level, Origin
-from services.shared.telemetry.log_stream import LogTargetError
-from services.shared.telemetry.syslog import (
+from natsfleet.shared.telemetry.log import SUPERVISOR, Level, Origin
+from natsfleet.shared.telemetry.log_stream import LogTargetError
+from natsfleet.shared.telemetry.syslog import (
     LOCAL_PATHS,
     SyslogTarget,
     SyslogUrlError,

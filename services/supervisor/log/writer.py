@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from services.shared.config.options.node import LogOptions
-from services.shared.telemetry.log import SUPERVISOR, Level, LineStyle, Origin, format_json
-from services.shared.telemetry.log_stream import LineFormatter, LogStream, LogTargetError
-from services.shared.telemetry.logfile import LogFile, backup_suffix
+from natsfleet.shared.config.options.node import LogOptions
+from natsfleet.shared.telemetry.log import SUPERVISOR, Level, LineStyle, Origin, format_json
+from natsfleet.shared.telemetry.log_stream import LineFormatter, LogStream, LogTargetError
+from natsfleet.shared.telemetry.logfile import LogFile, backup_suffix
 
 STDERR: Final = 2
 
@@ -102,7 +102,7 @@ class LogWriter:
             style = LineStyle(pid=self._pid, logtime=options.logtime, as_json=self._as_json)
             return FileTarget(options, LineFormatter(style, utc=options.logtime_utc))
         if options.remote_syslog or options.syslog:
-            from services.supervisor.log.syslog import connect_syslog  # lazy: rarely used
+            from natsfleet.supervisor.log.syslog import connect_syslog  # lazy: rarely used
 
             return connect_syslog(options.remote_syslog, ident=self._ident, pid=self._pid)
         style = LineStyle(pid=self._pid, logtime=options.logtime, colours=os.isatty(STDERR), as_json=self._as_json)

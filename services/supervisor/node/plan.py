@@ -10,9 +10,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.options.node import Options, needs_resolver_role
-from services.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
-from services.shared.process.role_plan import (
+from natsfleet.shared.config.options.node import Options, needs_resolver_role
+from natsfleet.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
+from natsfleet.shared.process.role_plan import (
     ACCOUNT_SERVER_LISTENER,
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
@@ -24,7 +24,7 @@ from services.shared.process.role_plan import (
     ROUTER_ROLE,
     WEBSOCKET_LISTENER,
 )
-from services.supervisor.node.roles import JETSTREAM, OTLP, RESOLVER, ROLES, RoleSpec
+from natsfleet.supervisor.node.roles import JETSTREAM, OTLP, RESOLVER, ROLES, RoleSpec
 
 UP_HTTP_PORT: Final = 8222
 UP_DATA_DIR: Final = "data"
@@ -135,7 +135,7 @@ def options_for_up(options: Options) -> Options:
         fleet = replace(fleet, console=replace(fleet.console, login=True))
     is_standalone = options.cluster is None and options.gateway is None and options.leafnodes is None
     if options.jetstream is None and is_standalone and not options.jetstream_disabled:
-        from services.shared.config.options.jetstream import JetStreamOptions
+        from natsfleet.shared.config.options.jetstream import JetStreamOptions
 
         options = replace(options, jetstream=JetStreamOptions(), store_dir=options.store_dir or fleet.data_dir)
     return replace(options, http_port=options.http_port if monitored else UP_HTTP_PORT, fleet=fleet)
@@ -165,8 +165,8 @@ def client_listen_options(options: Options) -> ListenOptions:
 def _profiling_host(options: Options) -> str:
     """The profiling port has no login, so it stays on loopback if the clients or the monitoring port need one."""
     # Imported lazily, because few nodes have that port.
-    from services.shared.config.summary import authenticates_clients
-    from services.shared.role_link.console import is_loopback
+    from natsfleet.shared.config.summary import authenticates_clients
+    from natsfleet.shared.role_link.console import is_loopback
 
     has_login = authenticates_clients(options) or options.fleet.console.require_login
     return "127.0.0.1" if has_login and not is_loopback(options.host) else options.host

@@ -20,10 +20,10 @@ OTLP: Final = "otlp"
 _TRIO: Final = (
     "trio",
     "hmac",
-    "services.shared.accounts.registry",
-    "services.shared.process.control_task",
-    "services.shared.role_link.trio_dialer",
-    "services.shared.system.requests",
+    "natsfleet.shared.accounts.registry",
+    "natsfleet.shared.process.control_task",
+    "natsfleet.shared.role_link.trio_dialer",
+    "natsfleet.shared.system.requests",
 )
 """The event loop, and the largest modules that the roles which run on it have in common."""
 
@@ -54,7 +54,7 @@ class RoleSpec(Struct, frozen=True, kw_only=True):
 ROLES: Final = (
     RoleSpec(
         name="router",
-        module="services.router.app",
+        module="natsfleet.router.app",
         comm="nf-router",
         listeners=("nats", "websocket", "mqtt", "cluster", "gateway", "leafnodes"),
         link=ACCEPTS_LINKS,
@@ -65,7 +65,7 @@ ROLES: Final = (
     ),
     RoleSpec(
         name="jetstream_node",
-        module="services.jetstream_node.app",
+        module="natsfleet.jetstream_node.app",
         comm="nf-jetstream",
         needs=(JETSTREAM,),
         stop_grace_ns=8_000_000_000,  # Docker kills a container after 10 s by default.
@@ -75,7 +75,7 @@ ROLES: Final = (
     ),
     RoleSpec(
         name="resolver",
-        module="services.resolver.app",
+        module="natsfleet.resolver.app",
         comm="nf-resolver",
         listeners=("account_server",),
         needs=(RESOLVER,),
@@ -85,7 +85,7 @@ ROLES: Final = (
     ),
     RoleSpec(
         name="monitor",
-        module="services.monitor.app",
+        module="natsfleet.monitor.app",
         comm="nf-monitor",
         listeners=("monitoring", "profile"),
         needs=("monitoring", "profile", OTLP),

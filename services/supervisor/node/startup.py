@@ -8,13 +8,13 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from services.shared.config.options.node import Options
-from services.shared.files.git_commit import read_git_commit
-from services.shared.net.listeners import Listener, ListenError, ListenOptions, open_listener
-from services.shared.role_link.fd_passing import make_rendezvous
-from services.supervisor.node.plan import ListenerSpec, NodePlan, PlanError, plan_node
-from services.supervisor.node.roles import ACCEPTS_LINKS, RoleSpec
-from services.supervisor.node.state import Node, Rendezvous
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.files.git_commit import read_git_commit
+from natsfleet.shared.net.listeners import Listener, ListenError, ListenOptions, open_listener
+from natsfleet.shared.role_link.fd_passing import make_rendezvous
+from natsfleet.supervisor.node.plan import ListenerSpec, NodePlan, PlanError, plan_node
+from natsfleet.supervisor.node.roles import ACCEPTS_LINKS, RoleSpec
+from natsfleet.supervisor.node.state import Node, Rendezvous
 
 
 class StartError(Exception):

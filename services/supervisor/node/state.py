@@ -10,12 +10,12 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from services.shared.config.options.node import Options
-from services.shared.net.listeners import Listener, join_host_port
-from services.shared.process.role_plan import Identity, RolePlan
-from services.shared.role_link.fd_passing import RENDEZVOUS, sibling_rendezvous
-from services.supervisor.node.plan import NodePlan
-from services.supervisor.node.roles import ACCEPTS_LINKS, OPENS_LINKS, RoleSpec
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.net.listeners import Listener, join_host_port
+from natsfleet.shared.process.role_plan import Identity, RolePlan
+from natsfleet.shared.role_link.fd_passing import RENDEZVOUS, sibling_rendezvous
+from natsfleet.supervisor.node.plan import NodePlan
+from natsfleet.supervisor.node.roles import ACCEPTS_LINKS, OPENS_LINKS, RoleSpec
 
 
 class Rendezvous(Struct, frozen=True):

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.pem import PemError
-from services.shared.config.schema.tls import TlsFileError, check_tls_files
-from services.shared.config.tls_blocks import list_roles, list_tls_blocks, map_tls_blocks
-from services.shared.config.units import SECOND
-from services.shared.net.tls_files import load_roots
-from services.supervisor.reload.result import CertificateRejectedError, ReloadError, ReloadResult
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.pem import PemError
+from natsfleet.shared.config.schema.tls import TlsFileError, check_tls_files
+from natsfleet.shared.config.tls_blocks import list_roles, list_tls_blocks, map_tls_blocks
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.net.tls_files import load_roots
+from natsfleet.supervisor.reload.result import CertificateRejectedError, ReloadError, ReloadResult
 
 RETRY_NS: Final = 60 * SECOND
 """Rejected files are checked again at this interval, because a certificate may not have been valid yet."""
@@ -25,7 +25,7 @@ def check_changed_files(options: Options, *, in_use: Options, wall_ns: int) -> N
     """Raise CertificateRejectedError if a client would refuse a certificate file that has changed."""
     old_blocks = list_tls_blocks(in_use)
     for tls in (tls for tls in list_tls_blocks(options) if tls not in old_blocks):
-        from services.shared.config.schema.renewals import RenewalError, check_renewal  # Lazy import: large library.
+        from natsfleet.shared.config.schema.renewals import RenewalError, check_renewal  # Lazy import: large library.
 
         try:
             check_renewal(

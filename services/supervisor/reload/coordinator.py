@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.options.node import Options
-from services.shared.process.control import OPENING_TIMEOUT_S, ApplyJwts, ChangeAccounts, Reload, ReloadRejections
-from services.shared.telemetry.boundary import append_to_report_file, describe_error
-from services.shared.telemetry.log import Level
-from services.supervisor.lifecycle.role_process import RoleProcess
-from services.supervisor.log.writer import LogWriter
-from services.supervisor.reload.reloader import Reloader
-from services.supervisor.reload.result import InternalReloadError, ReloadError, ReloadPreview, ReloadResult
-from services.supervisor.status_files import StatusFiles
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import OPENING_TIMEOUT_S, ApplyJwts, ChangeAccounts, Reload, ReloadRejections
+from natsfleet.shared.telemetry.boundary import append_to_report_file, describe_error
+from natsfleet.shared.telemetry.log import Level
+from natsfleet.supervisor.lifecycle.role_process import RoleProcess
+from natsfleet.supervisor.log.writer import LogWriter
+from natsfleet.supervisor.reload.reloader import Reloader
+from natsfleet.supervisor.reload.result import InternalReloadError, ReloadError, ReloadPreview, ReloadResult
+from natsfleet.supervisor.status_files import StatusFiles
 
 if TYPE_CHECKING:
-    from services.supervisor.reload.certificates import CertificateWatch
+    from natsfleet.supervisor.reload.certificates import CertificateWatch
 
 RELOAD_TIMEOUT_NS: Final = 2_000_000_000
 """How long to wait for the roles before treating a reload as complete."""

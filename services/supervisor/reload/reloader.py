@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.load import ConfigFiles
-from services.shared.config.options.node import Options
-from services.shared.config.summary import ChangedFile, ConfigChanges, summarize
-from services.shared.config.tls_blocks import list_tls_blocks
-from services.shared.process.garbage import gc_paused
-from services.shared.telemetry.log_stream import LogTargetError
-from services.supervisor.log.writer import LogWriter
-from services.supervisor.reload.result import (
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.load import ConfigFiles
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.summary import ChangedFile, ConfigChanges, summarize
+from natsfleet.shared.config.tls_blocks import list_tls_blocks
+from natsfleet.shared.process.garbage import gc_paused
+from natsfleet.shared.telemetry.log_stream import LogTargetError
+from natsfleet.supervisor.log.writer import LogWriter
+from natsfleet.supervisor.reload.result import (
     ReloadError,
     ReloadFunction,
     ReloadPreview,
@@ -29,9 +29,9 @@ from services.supervisor.reload.result import (
 )
 
 if TYPE_CHECKING:
-    from services.shared.config.jwt.loaded_accounts import LoadedAccounts
-    from services.shared.config.options.accounts import AccountOptions
-    from services.supervisor.reload.certificates import CertificateWatch
+    from natsfleet.shared.config.jwt.loaded_accounts import LoadedAccounts
+    from natsfleet.shared.config.options.accounts import AccountOptions
+    from natsfleet.supervisor.reload.certificates import CertificateWatch
 
 _NOT_SETTINGS = frozenset(("config_digest", "file_warnings", "ignored_options"))
 
@@ -71,7 +71,7 @@ class Reloader:
         """Reload the configuration and reconfigure the log. After any exception, nothing has changed."""
         reloaded = self._reload_config(self.options)
         if list_tls_blocks(reloaded.options):
-            from services.supervisor.reload.certificates import check_changed_files  # Lazy import: needs TLS.
+            from natsfleet.supervisor.reload.certificates import check_changed_files  # Lazy import: needs TLS.
 
             check_changed_files(reloaded.options, in_use=self.options, wall_ns=wall_ns)
         # The files of issuers can change while the options stay the same.
@@ -161,7 +161,7 @@ class Reloader:
         """Start watching the files of the `tls` blocks."""
         from pathlib import Path  # Imported lazily, like the watch: only needed with `reload_certificates`.
 
-        from services.supervisor.reload.certificates import CertificateWatch
+        from natsfleet.supervisor.reload.certificates import CertificateWatch
 
         return CertificateWatch(read_file=lambda path: Path(path).read_bytes(), check_options=self._check_roles)
 
@@ -170,7 +170,7 @@ class Reloader:
         accounts, self._accounts = self._accounts, None  # An exception may leave it half changed.
         if accounts is None:
             # Imported lazily: only needed with a resolver.
-            from services.shared.config.jwt.loaded_accounts import LoadedAccounts
+            from natsfleet.shared.config.jwt.loaded_accounts import LoadedAccounts
 
             accounts = LoadedAccounts(self.options)
         changes = accounts.update(tokens, parsed)

@@ -1,6 +1,6 @@
 """The outcome of a configuration reload: new options with the lines to log, or an error.
 
-A reload is all or nothing. `services.shared.config` decides which options may change at run time.
+A reload is all or nothing. `natsfleet.shared.config` decides which options may change at run time.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
-from services.shared.config.load import ConfigFiles
-from services.shared.config.options.node import Options
-from services.shared.telemetry.log import Level
+from natsfleet.shared.config.load import ConfigFiles
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.telemetry.log import Level
 
 if TYPE_CHECKING:
-    from services.shared.config.jwt.account_changes import AccountChanges
+    from natsfleet.shared.config.jwt.account_changes import AccountChanges
 
 
 class ReloadError(Exception):

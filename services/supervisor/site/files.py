@@ -8,9 +8,9 @@ from typing import Final
 
 import msgspec
 
-from services.shared.config.site_settings import CA_PREFIX, CONFIRMED_FILE, TRIAL_FILE, format_ca_name, read_offer
-from services.shared.files.atomic_write import fsync_directory, is_disk_full, write_atomically
-from services.shared.wire.site_settings import Offer
+from natsfleet.shared.config.site_settings import CA_PREFIX, CONFIRMED_FILE, TRIAL_FILE, format_ca_name, read_offer
+from natsfleet.shared.files.atomic_write import fsync_directory, is_disk_full, write_atomically
+from natsfleet.shared.wire.site_settings import Offer
 
 PROBE_BYTES: Final = 256 << 10
 """More than the files of a trial take."""

@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
-from services.shared.files.atomic_write import write_atomically
-from services.shared.telemetry.log import Level, LineStyle, format_line, format_timestamp
-from services.shared.wire.site_settings import LOG_LINES_MAX, LogPage, ReadLog
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.telemetry.log import Level, LineStyle, format_line, format_timestamp
+from natsfleet.shared.wire.site_settings import LOG_LINES_MAX, LogPage, ReadLog
 
 FILE: Final = "recent-log.txt"
 LINE_CHARS_MAX: Final = 1000

@@ -9,10 +9,10 @@ import os
 import sys
 from typing import Final, NoReturn
 
-from services.shared.config.site_settings import TRIAL_VARIABLE
-from services.shared.process.spawn import flush_output
-from services.shared.telemetry.log import sanitize_line
-from services.shared.wire.site_settings import REASON_CHARS_MAX
+from natsfleet.shared.config.site_settings import TRIAL_VARIABLE
+from natsfleet.shared.process.spawn import flush_output
+from natsfleet.shared.telemetry.log import sanitize_line
+from natsfleet.shared.wire.site_settings import REASON_CHARS_MAX
 
 _REASON_VARIABLE: Final = "NATSFLEET_SETTINGS_REVERTED"
 

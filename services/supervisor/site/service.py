@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import assert_never
 
-from services.shared.process.control import SendToHub
-from services.shared.wire.site_settings import Confirmation, Offer, ReadLog, ToSite
-from services.supervisor.lifecycle.role_process import RoleProcess
-from services.supervisor.log.writer import LogWriter
-from services.supervisor.reload.coordinator import ReloadCoordinator
-from services.supervisor.site.recent_log import RecentLog
-from services.supervisor.site.trial import SettingsTrial
+from natsfleet.shared.process.control import SendToHub
+from natsfleet.shared.wire.site_settings import Confirmation, Offer, ReadLog, ToSite
+from natsfleet.supervisor.lifecycle.role_process import RoleProcess
+from natsfleet.supervisor.log.writer import LogWriter
+from natsfleet.supervisor.reload.coordinator import ReloadCoordinator
+from natsfleet.supervisor.site.recent_log import RecentLog
+from natsfleet.supervisor.site.trial import SettingsTrial
 
 
 class SiteService:

@@ -14,18 +14,18 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.options.node import Options
-from services.shared.config.site_settings import find_hub_remote, find_site_directory, has_own_ca, list_trusted_cas
-from services.shared.config.units import SECOND
-from services.shared.files.atomic_write import is_disk_full
-from services.shared.process.control import SendToHub
-from services.shared.telemetry.log import Level
-from services.shared.wire.site_settings import Failure, FailureKind, Offer, SettingsState, SiteSettings
-from services.supervisor.reload.coordinator import ReloadCoordinator
-from services.supervisor.reload.result import ReloadError
-from services.supervisor.site import restart
-from services.supervisor.site.files import SettingsFiles
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.site_settings import find_hub_remote, find_site_directory, has_own_ca, list_trusted_cas
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.files.atomic_write import is_disk_full
+from natsfleet.shared.process.control import SendToHub
+from natsfleet.shared.telemetry.log import Level
+from natsfleet.shared.wire.site_settings import Failure, FailureKind, Offer, SettingsState, SiteSettings
+from natsfleet.supervisor.reload.coordinator import ReloadCoordinator
+from natsfleet.supervisor.reload.result import ReloadError
+from natsfleet.supervisor.site import restart
+from natsfleet.supervisor.site.files import SettingsFiles
 
 RETRY_NS: Final = 2 * SECOND
 """How often the site looks for room on a full disk."""

@@ -10,16 +10,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.client.client import connect
-from services.shared.client.errors import CommandError
-from services.shared.client.settings import add_connection_options, resolve_settings
-from services.shared.process.command_line import command_parser
-from services.tools.backup import upkeep
-from services.tools.backup.backup import Backup, BackupResult
-from services.tools.backup.deployment import Deployment, open_deployment
-from services.tools.backup.lock import Lock
-from services.tools.backup.manifest import Scope, printable
-from services.tools.backup.options import (
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.settings import add_connection_options, resolve_settings
+from natsfleet.shared.process.command_line import command_parser
+from natsfleet.tools.backup import upkeep
+from natsfleet.tools.backup.backup import Backup, BackupResult
+from natsfleet.tools.backup.deployment import Deployment, open_deployment
+from natsfleet.tools.backup.lock import Lock
+from natsfleet.tools.backup.manifest import Scope, printable
+from natsfleet.tools.backup.options import (
     add_location_options,
     add_scope_options,
     open_storage,
@@ -27,9 +27,9 @@ from services.tools.backup.options import (
     read_passphrase,
     read_scope,
 )
-from services.tools.backup.repository import Repository, initialize
-from services.tools.command import run_command
-from services.tools.tasks import run_async
+from natsfleet.tools.backup.repository import Repository, initialize
+from natsfleet.tools.command import run_command
+from natsfleet.tools.tasks import run_async
 
 _UNIT_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 

@@ -21,11 +21,11 @@ from botocore.credentials import Credentials, create_credential_resolver
 from botocore.parsers import ResponseParserError
 from botocore.session import Session
 
-from services.shared.client.errors import CommandError
-from services.shared.linux.process import create_memory_file, format_descriptor_path
-from services.shared.wire.text_files import TextEncodingError, decode_text
-from services.tools.backup.manifest import printable
-from services.tools.command import progress
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.linux.process import create_memory_file, format_descriptor_path
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.tools.backup.manifest import printable
+from natsfleet.tools.command import progress
 
 DEFAULT_REGION: Final = "us-east-1"
 CONNECT_TIMEOUT_S: Final = 5

@@ -10,25 +10,25 @@ from typing import Final, TypedDict
 import trio
 from msgspec.structs import replace
 
-from services.shared.backup.plans import is_replacement_name, name_replacement
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError
-from services.shared.process.command_line import ProgressBar
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.shared.wire.plurals import counted
-from services.shared.wire.times import rfc3339
-from services.tools.backup.codec import DamageError
-from services.tools.backup.deployment import Deployment
-from services.tools.backup.lock import Lock
-from services.tools.backup.manifest import Chunk, Run, Scope, StreamBackup, StreamKey, format_size, printable
-from services.tools.backup.planning import find_origins, order_streams
-from services.tools.backup.repository import Repository
-from services.tools.backup.stream_copy import StreamCopy
-from services.tools.backup.upkeep import ChunkChecker
-from services.tools.command import progress
-from services.tools.stream_reader import StreamReader
-from services.tools.tasks import compute, open_tasks
+from natsfleet.shared.backup.plans import is_replacement_name, name_replacement
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError
+from natsfleet.shared.process.command_line import ProgressBar
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.times import rfc3339
+from natsfleet.tools.backup.codec import DamageError
+from natsfleet.tools.backup.deployment import Deployment
+from natsfleet.tools.backup.lock import Lock
+from natsfleet.tools.backup.manifest import Chunk, Run, Scope, StreamBackup, StreamKey, format_size, printable
+from natsfleet.tools.backup.planning import find_origins, order_streams
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.backup.stream_copy import StreamCopy
+from natsfleet.tools.backup.upkeep import ChunkChecker
+from natsfleet.tools.command import progress
+from natsfleet.tools.stream_reader import StreamReader
+from natsfleet.tools.tasks import compute, open_tasks
 
 STREAMS_AT_ONCE: Final = 4
 RESTARTS_MAX: Final = 3

@@ -12,9 +12,9 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from services.shared.client.errors import CommandError
-from services.shared.engine.native import S2Error, S2Session
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.engine.native import S2Error, S2Session
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 HEADER: Final = "natsfleet-backup.json"
 VERSION: Final = 1

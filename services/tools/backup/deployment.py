@@ -7,13 +7,13 @@ from typing import Final
 
 import msgspec
 
-from services.shared.backup.requests import ENDPOINT, UNRESOLVED, BackupAccounts, account_prefix
-from services.shared.client.client import Client, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.identity.errors import SUPERSEDED
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.backup.requests import ENDPOINT, UNRESOLVED, BackupAccounts, account_prefix
+from natsfleet.shared.client.client import Client, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.identity.errors import SUPERSEDED
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 _ACCOUNTS_PER_REPORT: Final = 500
 _PACK: Final = "$SYS.REQ.CLAIMS.PACK"

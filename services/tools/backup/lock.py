@@ -17,11 +17,11 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.errors import CommandError
-from services.shared.linux.process import find_pid_space, read_uptime_ns
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.backup.manifest import printable
-from services.tools.backup.storage import Storage
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.linux.process import find_pid_space, read_uptime_ns
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.backup.manifest import printable
+from natsfleet.tools.backup.storage import Storage
 
 RENEW_S: Final = 15.0
 HELD_S: Final = 240.0

@@ -7,11 +7,11 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from services.shared.backup.consumers import SavedConsumer
-from services.shared.engine.native import SequenceSet
-from services.shared.engine.queries import LetterBackup
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.quote import quote
+from natsfleet.shared.backup.consumers import SavedConsumer
+from natsfleet.shared.engine.native import SequenceSet
+from natsfleet.shared.engine.queries import LetterBackup
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.quote import quote
 
 CHUNK_NAME: Final = r"data/[0-9a-f]{2}/[0-9a-f]{30}"
 RECORD_EXTRA_BYTES: Final = 21

@@ -6,11 +6,11 @@ import argparse
 import os
 from pathlib import Path
 
-from services.shared.client.errors import CommandError
-from services.shared.process.command_line import add_json_option
-from services.shared.wire.text_files import TextEncodingError, decode_text
-from services.tools.backup.manifest import Scope
-from services.tools.backup.storage import DirectoryStorage, Storage
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.process.command_line import add_json_option
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.tools.backup.manifest import Scope
+from natsfleet.tools.backup.storage import DirectoryStorage, Storage
 
 
 def add_location_options(parser: argparse.ArgumentParser) -> None:
@@ -53,7 +53,7 @@ def parse_count(text: str) -> int:
 def open_storage(options: argparse.Namespace) -> Storage:
     location = options.location
     if location.startswith("s3://"):
-        from services.tools.backup.s3 import S3Storage  # Lazy import of the libraries for S3.
+        from natsfleet.tools.backup.s3 import S3Storage  # Lazy import of the libraries for S3.
 
         return S3Storage(location, allows_instance_role=options.instance_role)
     if not location or "://" in location:

@@ -8,8 +8,8 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import groupby
 from typing import Final
 
-from services.shared.wire.jetstream_values import TARGET_KEY
-from services.tools.backup.manifest import Chunk, StreamBackup, StreamKey
+from natsfleet.shared.wire.jetstream_values import TARGET_KEY
+from natsfleet.tools.backup.manifest import Chunk, StreamBackup, StreamKey
 
 USED_SHARE_MIN: Final = 0.25
 SMALL_CHUNK_BYTES: Final = 256 << 10

@@ -8,13 +8,13 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.errors import CommandError
-from services.shared.engine.native import summarize_entries
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
-from services.tools.backup.codec import HEADER, DamageError, create_header, open_header
-from services.tools.backup.manifest import CHUNK_NAME, Chunk, Run
-from services.tools.backup.storage import Storage
-from services.tools.command import progress
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.engine.native import summarize_entries
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
+from natsfleet.tools.backup.codec import HEADER, DamageError, create_header, open_header
+from natsfleet.tools.backup.manifest import CHUNK_NAME, Chunk, Run
+from natsfleet.tools.backup.storage import Storage
+from natsfleet.tools.command import progress
 
 CHECKPOINT: Final = "checkpoint"
 _RUN_NAME: Final = re.compile(r"runs/([0-9]{8})")

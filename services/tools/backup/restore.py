@@ -11,25 +11,25 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypedDict
 
-from services.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS
-from services.shared.backup.plans import Activation
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.net.jetstream import StreamInfo
-from services.shared.process.command_line import ProgressBar
-from services.shared.wire.edge import RECORDS_STREAM
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.shared.wire.plurals import counted
-from services.tools.backup import site_records
-from services.tools.backup.deployment import Deployment
-from services.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
-from services.tools.backup.planning import list_dead_letter_targets
-from services.tools.backup.repository import Repository
-from services.tools.backup.restore_plan import Planner, Task
-from services.tools.backup.selection import RestoreSettings, Selection
-from services.tools.backup.storage import OutageError
-from services.tools.backup.stream_restore import (
+from natsfleet.shared.backup.letters import LETTERS_FORMAT_MIN, WITHOUT_LETTERS
+from natsfleet.shared.backup.plans import Activation
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.process.command_line import ProgressBar
+from natsfleet.shared.wire.edge import RECORDS_STREAM
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.backup import site_records
+from natsfleet.tools.backup.deployment import Deployment
+from natsfleet.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
+from natsfleet.tools.backup.planning import list_dead_letter_targets
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.backup.restore_plan import Planner, Task
+from natsfleet.tools.backup.selection import RestoreSettings, Selection
+from natsfleet.tools.backup.storage import OutageError
+from natsfleet.tools.backup.stream_restore import (
     MismatchError,
     RestoredStream,
     check_readable,
@@ -37,9 +37,9 @@ from services.tools.backup.stream_restore import (
     verify_live,
     verify_staged,
 )
-from services.tools.command import progress
-from services.tools.staging import check_release, create_staged
-from services.tools.tasks import compute
+from natsfleet.tools.command import progress
+from natsfleet.tools.staging import check_release, create_staged
+from natsfleet.tools.tasks import compute
 
 UNAVAILABLE_MAX: Final = 3
 """If so many streams in a row get no answer, the fault is not theirs, and the restore stops."""

@@ -7,15 +7,15 @@ import os
 from datetime import datetime
 from typing import NamedTuple
 
-from services.shared.client.client import connect
-from services.shared.client.errors import CommandError
-from services.shared.client.settings import add_connection_options, resolve_settings
-from services.shared.process.command_line import command_parser
-from services.shared.wire.jetstream_values import is_valid_name
-from services.tools.backup.codec import DamageError
-from services.tools.backup.deployment import open_deployment
-from services.tools.backup.manifest import Run
-from services.tools.backup.options import (
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.settings import add_connection_options, resolve_settings
+from natsfleet.shared.process.command_line import command_parser
+from natsfleet.shared.wire.jetstream_values import is_valid_name
+from natsfleet.tools.backup.codec import DamageError
+from natsfleet.tools.backup.deployment import open_deployment
+from natsfleet.tools.backup.manifest import Run
+from natsfleet.tools.backup.options import (
     add_location_options,
     add_scope_options,
     open_storage,
@@ -23,12 +23,12 @@ from services.tools.backup.options import (
     read_passphrase,
     read_scope,
 )
-from services.tools.backup.repository import Repository
-from services.tools.backup.restore import Restore, RestoreResult
-from services.tools.backup.selection import RestoreSettings
-from services.tools.backup.upkeep import select_runs
-from services.tools.command import progress, run_command
-from services.tools.tasks import run_async
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.backup.restore import Restore, RestoreResult
+from natsfleet.tools.backup.selection import RestoreSettings
+from natsfleet.tools.backup.upkeep import select_runs
+from natsfleet.tools.command import progress, run_command
+from natsfleet.tools.tasks import run_async
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -11,20 +11,20 @@ from typing import Final
 import msgspec
 import trio
 
-from services.shared.backup.plans import NodeShare, Plan, PlannedStream, PlanRequest, StreamPlan, name_replacement
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError
-from services.shared.config.jwt.account_claims import build_account_options
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import verify_jwt
-from services.shared.wire.edge import RECORDS_STREAM
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo
-from services.tools.backup.deployment import Deployment
-from services.tools.backup.manifest import StreamKey
-from services.tools.backup.repository import Repository
-from services.tools.backup.selection import RestoreSettings, Selection, WantedStream, parse_marker_run
-from services.tools.backup.survey import (
+from natsfleet.shared.backup.plans import NodeShare, Plan, PlannedStream, PlanRequest, StreamPlan, name_replacement
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError
+from natsfleet.shared.config.jwt.account_claims import build_account_options
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import verify_jwt
+from natsfleet.shared.wire.edge import RECORDS_STREAM
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.tools.backup.deployment import Deployment
+from natsfleet.tools.backup.manifest import StreamKey
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.backup.selection import RestoreSettings, Selection, WantedStream, parse_marker_run
+from natsfleet.tools.backup.survey import (
     REQUESTS_AT_ONCE,
     Existing,
     Found,
@@ -33,8 +33,8 @@ from services.tools.backup.survey import (
     may_have_permissions,
     survey,
 )
-from services.tools.staging import check_consumers, plan_streams
-from services.tools.tasks import open_tasks
+from natsfleet.tools.staging import check_consumers, plan_streams
+from natsfleet.tools.tasks import open_tasks
 
 NAMES_SHOWN_MAX: Final = 10
 _PLACEMENT_ERRORS: Final = (ErrorCode.REPLICAS_NEED_CLUSTER, ErrorCode.NO_SUITABLE_PEERS)

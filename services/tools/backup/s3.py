@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from services.shared.client.errors import CommandError
-from services.shared.wire.text_files import decode_trimmed_lines
-from services.tools.backup.aws_settings import AwsSettings, CredentialsError, Keys, UnreachableError
-from services.tools.backup.storage import Listed, OutageError
-from services.tools.command import STOPPING, progress
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.wire.text_files import decode_trimmed_lines
+from natsfleet.tools.backup.aws_settings import AwsSettings, CredentialsError, Keys, UnreachableError
+from natsfleet.tools.backup.storage import Listed, OutageError
+from natsfleet.tools.command import STOPPING, progress
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Config, S3Credential

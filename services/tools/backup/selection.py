@@ -8,13 +8,13 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from services.shared.backup.consumers import SavedConsumer
-from services.shared.client.errors import CommandError
-from services.shared.engine.queries import LetterBackup
-from services.shared.wire.go_json.fields import JsonObject
-from services.tools.backup.manifest import RECORD_EXTRA_BYTES, Run, Scope, StreamBackup, StreamKey, printable
-from services.tools.backup.planning import find_feeders, list_dead_letter_targets, order_streams
-from services.tools.migrate.selection import adapt_config
+from natsfleet.shared.backup.consumers import SavedConsumer
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.engine.queries import LetterBackup
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.tools.backup.manifest import RECORD_EXTRA_BYTES, Run, Scope, StreamBackup, StreamKey, printable
+from natsfleet.tools.backup.planning import find_feeders, list_dead_letter_targets, order_streams
+from natsfleet.tools.migrate.selection import adapt_config
 
 MARKER_START: Final = "restore of run "
 _CONNECTING_FIELDS: Final = ("subjects", "mirror", "mirror_direct", "sources", "republish", "subject_transform")

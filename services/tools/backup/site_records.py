@@ -9,18 +9,18 @@ import time
 from collections.abc import Iterator
 from typing import Final, TypedDict
 
-from services.shared.backup.archive import read_entry
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.system.enrolment import SiteRecord
-from services.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_error
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.plurals import counted
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.backup.manifest import StreamBackup
-from services.tools.backup.repository import Repository
-from services.tools.stream_reader import StreamReader
-from services.tools.tasks import compute
+from natsfleet.shared.backup.archive import read_entry
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_error
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.backup.manifest import StreamBackup
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.stream_reader import StreamReader
+from natsfleet.tools.tasks import compute
 
 _IF_MISSING: Final = b"NATS/1.0\r\nNats-Expected-Last-Subject-Sequence:0\r\n\r\n"
 

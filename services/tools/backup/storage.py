@@ -7,8 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
-from services.shared.client.errors import CommandError
-from services.shared.files.atomic_write import fsync_directory, write_atomically
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.files.atomic_write import fsync_directory, write_atomically
 
 _DIRECTORY_MODE: Final = 0o700
 

@@ -15,19 +15,19 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.shared.backup.requests import SEQUENCE_MAX
-from services.shared.client.jetstream import ApiError
-from services.shared.engine.native import SequenceSet
-from services.shared.engine.queries import StreamState
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import rfc3339
-from services.tools.backup.codec import DamageError
-from services.tools.backup.manifest import Chunk, StreamBackup, StreamKey, printable
-from services.tools.backup.planning import find_rewrites
-from services.tools.backup.repository import Repository
-from services.tools.command import progress
-from services.tools.stream_reader import Head, StreamReader
-from services.tools.tasks import compute
+from natsfleet.shared.backup.requests import SEQUENCE_MAX
+from natsfleet.shared.client.jetstream import ApiError
+from natsfleet.shared.engine.native import SequenceSet
+from natsfleet.shared.engine.queries import StreamState
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import rfc3339
+from natsfleet.tools.backup.codec import DamageError
+from natsfleet.tools.backup.manifest import Chunk, StreamBackup, StreamKey, printable
+from natsfleet.tools.backup.planning import find_rewrites
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.command import progress
+from natsfleet.tools.stream_reader import Head, StreamReader
+from natsfleet.tools.tasks import compute
 
 FRUITLESS_CAPTURES_MAX: Final = 5
 """How often the server may end a capture that has not brought the copy closer to the stream's end."""

@@ -10,24 +10,24 @@ from typing import Final, TypedDict
 
 import trio
 
-from services.shared.backup.archive import END, HISTORY_FORMAT_MIN, encode_entry
-from services.shared.backup.letters import LETTERS_FORMAT_MIN, SUPPLEMENTS_FORMAT_MIN, split_letters, split_supplements
-from services.shared.backup.reader import split_batches
-from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.net.jetstream import StreamInfo
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.shared.wire.times import parse_rfc3339_ns
-from services.tools.backup.codec import DamageError
-from services.tools.backup.manifest import Chunk, StreamBackup, printable
-from services.tools.backup.repository import Repository
-from services.tools.backup.selection import WantedStream
-from services.tools.command import progress
-from services.tools.migrate.verify import removes_messages
-from services.tools.staging import define_consumers, load, load_messages, set_positions
-from services.tools.stream_reader import Head, StreamReader
-from services.tools.tasks import Job, compute, open_tasks
+from natsfleet.shared.backup.archive import END, HISTORY_FORMAT_MIN, encode_entry
+from natsfleet.shared.backup.letters import LETTERS_FORMAT_MIN, SUPPLEMENTS_FORMAT_MIN, split_letters, split_supplements
+from natsfleet.shared.backup.reader import split_batches
+from natsfleet.shared.backup.requests import HEADROOM_BYTES, ImportBatch
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.wire.times import parse_rfc3339_ns
+from natsfleet.tools.backup.codec import DamageError
+from natsfleet.tools.backup.manifest import Chunk, StreamBackup, printable
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.backup.selection import WantedStream
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate.verify import removes_messages
+from natsfleet.tools.staging import define_consumers, load, load_messages, set_positions
+from natsfleet.tools.stream_reader import Head, StreamReader
+from natsfleet.tools.tasks import Job, compute, open_tasks
 
 _BATCH_OVERHEAD_BYTES: Final = 64
 

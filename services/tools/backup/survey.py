@@ -9,17 +9,17 @@ from typing import Final, NamedTuple
 import msgspec
 import trio
 
-from services.shared.backup.plans import name_replacement
-from services.shared.client.client import Client
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, retry
-from services.shared.net.jetstream import StreamInfo
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.backup.selection import MARKER_START
-from services.tools.tasks import map_at_once
+from natsfleet.shared.backup.plans import name_replacement
+from natsfleet.shared.client.client import Client
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.backup.selection import MARKER_START
+from natsfleet.tools.tasks import map_at_once
 
 _INVALID_BODY: Final = b"?"
 """Every endpoint that a restore uses refuses it."""

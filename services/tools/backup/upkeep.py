@@ -6,15 +6,15 @@ from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.shared.engine.native import SequenceSet
-from services.shared.process.command_line import ProgressBar
-from services.shared.wire.plurals import counted
-from services.tools.backup.codec import DamageError
-from services.tools.backup.lock import Lock
-from services.tools.backup.manifest import Chunk, Run, StreamBackup, StreamKey, format_size, printable
-from services.tools.backup.repository import Repository
-from services.tools.command import progress
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.engine.native import SequenceSet
+from natsfleet.shared.process.command_line import ProgressBar
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.backup.codec import DamageError
+from natsfleet.tools.backup.lock import Lock
+from natsfleet.tools.backup.manifest import Chunk, Run, StreamBackup, StreamKey, format_size, printable
+from natsfleet.tools.backup.repository import Repository
+from natsfleet.tools.command import progress
 
 _OUTPACED: Final = "publishers outpaced the backup, so overwritten keys may be missing"
 

@@ -9,20 +9,20 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from services.shared.client.client import connect
-from services.shared.client.settings import add_connection_options
-from services.shared.config.units import SECOND, DurationError, parse_duration_ns
-from services.shared.process.command_line import EXIT_CODES, add_json_option, command_parser, format_epilog
-from services.shared.process.local_nodes import DATA_DIR_VARIABLE
-from services.shared.system.enrolment import AddSite
-from services.shared.wire.edge import NAME_CHARS_MAX
-from services.tools.admin import choose_connection
-from services.tools.command import run_command
-from services.tools.edge import hub, settings_commands
-from services.tools.edge.join import set_up_site
-from services.tools.edge.site_cluster import parse_servers
-from services.tools.edge.site_files import SITE_FILE
-from services.tools.tasks import run_async
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.settings import add_connection_options
+from natsfleet.shared.config.units import SECOND, DurationError, parse_duration_ns
+from natsfleet.shared.process.command_line import EXIT_CODES, add_json_option, command_parser, format_epilog
+from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE
+from natsfleet.shared.system.enrolment import AddSite
+from natsfleet.shared.wire.edge import NAME_CHARS_MAX
+from natsfleet.tools.admin import choose_connection
+from natsfleet.tools.command import run_command
+from natsfleet.tools.edge import hub, settings_commands
+from natsfleet.tools.edge.join import set_up_site
+from natsfleet.tools.edge.site_cluster import parse_servers
+from natsfleet.tools.edge.site_files import SITE_FILE
+from natsfleet.tools.tasks import run_async
 
 HUB_VARIABLE: Final = "NATSFLEET_HUB"
 LIFETIME_MAX_DAYS: Final = 365

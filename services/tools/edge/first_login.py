@@ -11,15 +11,15 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.errors import CommandError
-from services.shared.config.urls import LeafUrl, parse_leaf_url
-from services.shared.identity.nkeys import public_key, sign
-from services.shared.telemetry.log import sanitize_line
-from services.shared.telemetry.release import COMPATIBLE_RELEASE
-from services.shared.wire import errors
-from services.shared.wire.edge import SITE_USER
-from services.shared.wire.untrusted_json import decode_json
-from services.tools.edge.join_token import JoinToken
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.urls import LeafUrl, parse_leaf_url
+from natsfleet.shared.identity.nkeys import public_key, sign
+from natsfleet.shared.telemetry.log import sanitize_line
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.edge import SITE_USER
+from natsfleet.shared.wire.untrusted_json import decode_json
+from natsfleet.tools.edge.join_token import JoinToken
 
 CONNECT_TIMEOUT_S: Final = 3.0
 LOGIN_TIMEOUT_S: Final = 10.0

@@ -13,18 +13,18 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from services.shared.client.client import Client, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.identity import nkeys
-from services.shared.system import enrolment
-from services.shared.system.enrolment import AddSite, HubDetails, SiteRecord, SiteRequest, SiteResponse
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import progress
-from services.tools.edge.join_token import JoinToken, encode_token
-from services.tools.edge.settings_client import format_time
-from services.tools.edge.site_cluster import create_memberships
-from services.tools.edge.site_files import PLAIN_FILE, write_plain_site
-from services.tools.init.directory import SecretsDirectory
+from natsfleet.shared.client.client import Client, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.system import enrolment
+from natsfleet.shared.system.enrolment import AddSite, HubDetails, SiteRecord, SiteRequest, SiteResponse
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.command import progress
+from natsfleet.tools.edge.join_token import JoinToken, encode_token
+from natsfleet.tools.edge.settings_client import format_time
+from natsfleet.tools.edge.site_cluster import create_memberships
+from natsfleet.tools.edge.site_files import PLAIN_FILE, write_plain_site
+from natsfleet.tools.init.directory import SecretsDirectory
 
 TIMEOUT_S: Final = 30.0
 SECRET_BYTES: Final = 24

@@ -6,17 +6,17 @@ import os
 from pathlib import Path
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.shared.files.atomic_write import is_disk_full
-from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind
-from services.shared.system.enrolment import hash_secret
-from services.tools.command import progress
-from services.tools.edge.first_login import try_login
-from services.tools.edge.join_token import decode_token
-from services.tools.edge.site_files import forget_hub_access, write_site
-from services.tools.init.directory import SecretsDirectory
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.files.atomic_write import is_disk_full
+from natsfleet.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError, lock_directory
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import KeyKind
+from natsfleet.shared.system.enrolment import hash_secret
+from natsfleet.tools.command import progress
+from natsfleet.tools.edge.first_login import try_login
+from natsfleet.tools.edge.join_token import decode_token
+from natsfleet.tools.edge.site_files import forget_hub_access, write_site
+from natsfleet.tools.init.directory import SecretsDirectory
 
 TOKEN_FILE: Final = "join.token"
 """The token that the directory was last set up with. It is written last."""

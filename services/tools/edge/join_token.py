@@ -9,13 +9,13 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.errors import CommandError
-from services.shared.config.urls import parse_leaf_url
-from services.shared.system.enrolment import HubDetails
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.edge import find_name_error
-from services.shared.wire.untrusted_json import decode_json
-from services.tools.edge.site_cluster import Membership
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.urls import parse_leaf_url
+from natsfleet.shared.system.enrolment import HubDetails
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.edge import find_name_error
+from natsfleet.shared.wire.untrusted_json import decode_json
+from natsfleet.tools.edge.site_cluster import Membership
 
 PREFIX: Final = "nfj1."
 """The number is the version of the format."""

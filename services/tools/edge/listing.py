@@ -8,12 +8,12 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from services.shared.client.client import Client
-from services.shared.client.errors import CommandError
-from services.shared.config.pem import parse_certificates
-from services.shared.problems.formatting import format_bytes, format_duration
-from services.shared.system.reports import SiteStatus
-from services.shared.system.site_settings import (
+from natsfleet.shared.client.client import Client
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.pem import parse_certificates
+from natsfleet.shared.problems.formatting import format_bytes, format_duration
+from natsfleet.shared.system.reports import SiteStatus
+from natsfleet.shared.system.site_settings import (
     ListServers,
     ReadSiteLog,
     ServerView,
@@ -21,13 +21,13 @@ from services.shared.system.site_settings import (
     format_names,
     format_standing,
 )
-from services.shared.wire.plurals import counted
-from services.tools.command import progress
-from services.tools.edge.hub import read_connected, read_records
-from services.tools.edge.overview import Site, join_sites
-from services.tools.edge.settings_client import ask_settings, format_table, format_time
-from services.tools.edge.site_cluster import describe_links
-from services.tools.edge.trust import assess_trust
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress
+from natsfleet.tools.edge.hub import read_connected, read_records
+from natsfleet.tools.edge.overview import Site, join_sites
+from natsfleet.tools.edge.settings_client import ask_settings, format_table, format_time
+from natsfleet.tools.edge.site_cluster import describe_links
+from natsfleet.tools.edge.trust import assess_trust
 
 
 class _Row(msgspec.Struct, frozen=True, kw_only=True):

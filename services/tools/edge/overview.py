@@ -7,8 +7,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple, get_args
 
-from services.shared.system.enrolment import SiteRecord
-from services.shared.system.site_settings import ServerView, Standing, identify_device
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.system.site_settings import ServerView, Standing, identify_device
 
 
 class Site(NamedTuple):

@@ -13,9 +13,9 @@ from typing import Final, NoReturn
 import trio
 from msgspec.structs import replace
 
-from services.shared.client.client import Client
-from services.shared.client.errors import CommandError
-from services.shared.system.site_settings import (
+from natsfleet.shared.client.client import Client
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.system.site_settings import (
     ALL_SITES,
     ListServers,
     Progress,
@@ -26,12 +26,12 @@ from services.shared.system.site_settings import (
     UpdateRollout,
     format_names,
 )
-from services.shared.wire.plurals import counted
-from services.tools.command import progress
-from services.tools.edge.hub import read_records
-from services.tools.edge.overview import Site, join_sites
-from services.tools.edge.rollout_order import Outcome, choose_batch, judge_released
-from services.tools.edge.settings_client import ask_settings
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress
+from natsfleet.tools.edge.hub import read_records
+from natsfleet.tools.edge.overview import Site, join_sites
+from natsfleet.tools.edge.rollout_order import Outcome, choose_batch, judge_released
+from natsfleet.tools.edge.settings_client import ask_settings
 
 POLL_S: Final = 0.25
 RETURN_MARGIN_S: Final = 60

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from services.shared.system.site_settings import Rollout, ServerName, ServerView
+from natsfleet.shared.system.site_settings import Rollout, ServerName, ServerView
 
 
 class Batch(NamedTuple):

@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.client import Client, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.system.site_settings import ENDPOINT, RESPONSE_BYTES_MAX, SettingsRequest, SettingsResponse
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.client.client import Client, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.system.site_settings import ENDPOINT, RESPONSE_BYTES_MAX, SettingsRequest, SettingsResponse
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 TIMEOUT_S: Final = 30.0
 

@@ -8,19 +8,19 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, Protocol
 
-from services.shared.client.client import Client
-from services.shared.client.errors import CommandError
-from services.shared.config.units import SECOND, DurationError, parse_duration_ns
-from services.shared.system.site_settings import (
+from natsfleet.shared.client.client import Client
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.units import SECOND, DurationError, parse_duration_ns
+from natsfleet.shared.system.site_settings import (
     PARALLEL_DEFAULT,
     PARALLEL_MAX,
     TEXT_BYTES_MAX,
     StartRollout,
     format_scope,
 )
-from services.shared.wire.site_settings import CONFIRM_DEFAULT_S, CONFIRM_MAX_S, LOG_LINES_MAX
-from services.shared.wire.text_files import TextEncodingError, decode_text
-from services.tools.edge import listing, rollout, trust
+from natsfleet.shared.wire.site_settings import CONFIRM_DEFAULT_S, CONFIRM_MAX_S, LOG_LINES_MAX
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.tools.edge import listing, rollout, trust
 
 ACTIONS: Final = ("list", "status", "logs", "trust", "rollout")
 CONFIRM_MIN_S: Final = 3

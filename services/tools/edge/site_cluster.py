@@ -9,13 +9,13 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from services.shared.config.site_servers import find_servers_error
-from services.shared.config.urls import join_host_port, split_host_port
-from services.shared.role_link.console import is_loopback
-from services.shared.system.enrolment import SiteRecord, format_server_label
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.go_json.fields import JsonObject
-from services.tools.init.addresses import is_address
+from natsfleet.shared.config.site_servers import find_servers_error
+from natsfleet.shared.config.urls import join_host_port, split_host_port
+from natsfleet.shared.role_link.console import is_loopback
+from natsfleet.shared.system.enrolment import SiteRecord, format_server_label
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.tools.init.addresses import is_address
 
 PASSWORD_BYTES: Final = 24
 MIGRATION: Final[JsonObject] = {"jetstream_cluster_migrate": {"leader_migrate_delay": "5s"}}

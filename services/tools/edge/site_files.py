@@ -11,16 +11,16 @@ from urllib.parse import quote
 import msgspec
 from msgspec.structs import replace
 
-from services.shared.config.site_settings import CONFIRMED_FILE, TRIAL_FILE
-from services.shared.config.site_template import format_template_file
-from services.shared.system.enrolment import HubDetails
-from services.shared.wire.edge import SITE_USER
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.site_settings import Offer
-from services.shared.wire.untrusted_json import decode_json
-from services.tools.edge.join_token import JoinToken
-from services.tools.edge.site_cluster import MIGRATION, Membership, build_cluster_block
-from services.tools.init.directory import SecretsDirectory, format_config
+from natsfleet.shared.config.site_settings import CONFIRMED_FILE, TRIAL_FILE
+from natsfleet.shared.config.site_template import format_template_file
+from natsfleet.shared.system.enrolment import HubDetails
+from natsfleet.shared.wire.edge import SITE_USER
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.site_settings import Offer
+from natsfleet.shared.wire.untrusted_json import decode_json
+from natsfleet.tools.edge.join_token import JoinToken
+from natsfleet.tools.edge.site_cluster import MIGRATION, Membership, build_cluster_block
+from natsfleet.tools.init.directory import SecretsDirectory, format_config
 
 SITE_FILE: Final = "site.conf"
 HUB_FILE: Final = "hub.conf"

@@ -6,16 +6,16 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from services.shared.client.client import Client
-from services.shared.client.errors import CommandError
-from services.shared.config.pem import parse_certificates
-from services.shared.system.site_settings import ListServers, format_names
-from services.shared.wire.plurals import counted
-from services.shared.wire.site_settings import compute_digest
-from services.tools.command import progress
-from services.tools.edge.hub import read_records
-from services.tools.edge.overview import Site, join_sites
-from services.tools.edge.settings_client import ask_settings
+from natsfleet.shared.client.client import Client
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.pem import parse_certificates
+from natsfleet.shared.system.site_settings import ListServers, format_names
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.site_settings import compute_digest
+from natsfleet.tools.command import progress
+from natsfleet.tools.edge.hub import read_records
+from natsfleet.tools.edge.overview import Site, join_sites
+from natsfleet.tools.edge.settings_client import ask_settings
 
 
 class Trust(msgspec.Struct):

@@ -5,15 +5,15 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from services.shared.client.errors import CommandError
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind
-from services.shared.process.command_line import add_json_option, command_parser
-from services.tools.command import progress, run_command
-from services.tools.init.addresses import is_address
-from services.tools.init.certificates import issue_hub_certificate
-from services.tools.init.directory import SecretsDirectory, write_routes, write_system_users
-from services.tools.init.operator import create_operator
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import KeyKind
+from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.tools.command import progress, run_command
+from natsfleet.tools.init.addresses import is_address
+from natsfleet.tools.init.certificates import issue_hub_certificate
+from natsfleet.tools.init.directory import SecretsDirectory, write_routes, write_system_users
+from natsfleet.tools.init.operator import create_operator
 
 
 def build_parser() -> argparse.ArgumentParser:

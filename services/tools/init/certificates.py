@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from services.tools.init.directory import SecretsDirectory
+from natsfleet.tools.init.directory import SecretsDirectory
 
 CA_LIFETIME: Final = timedelta(days=3650)
 HUB_LIFETIME: Final = timedelta(days=730)

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from services.shared.files.atomic_write import write_atomically
-from services.shared.identity import nkeys
-from services.shared.identity.nkeys import public_key
-from services.shared.wire.text_files import decode_trimmed_lines
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.nkeys import public_key
+from natsfleet.shared.wire.text_files import decode_trimmed_lines
 
 NEXT: Final = ".next"
 """The suffix of a value that is accepted, but not in use yet."""

@@ -9,8 +9,8 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from services.shared.identity.nkeys import KeyKind, public_key, sign
-from services.tools.init.directory import SecretsDirectory
+from natsfleet.shared.identity.nkeys import KeyKind, public_key, sign
+from natsfleet.tools.init.directory import SecretsDirectory
 
 _USER_LIMITS: Final = dict.fromkeys(("subs", "data", "payload"), -1)
 _ACCOUNT_LIMITS: Final = _USER_LIMITS | dict.fromkeys(("imports", "exports", "conn", "leaf"), -1) | {"wildcards": True}

@@ -9,12 +9,12 @@ import sys
 from pathlib import Path
 from typing import Final, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.shared.identity import nkeys
-from services.shared.identity.errors import NkeyError
-from services.shared.process.command_line import add_json_option, command_parser
-from services.tools.command import progress, run_command
-from services.tools.init.directory import (
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.tools.command import progress, run_command
+from natsfleet.tools.init.directory import (
     NEXT,
     PREVIOUS,
     ROUTE_FILE,

@@ -10,26 +10,26 @@ from urllib.parse import quote
 
 import msgspec
 
-from services.shared.backup.archive import HISTORY_FORMAT_MIN
-from services.shared.backup.requests import BackupAccounts
-from services.shared.client.client import connect
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.client.settings import ConnectionSettings, add_connection_options, apply_context, read_flags
-from services.shared.process.command_line import add_json_option, command_parser
-from services.shared.wire.jetstream_values import is_valid_name
-from services.shared.wire.text_files import decode_text
-from services.shared.wire.untrusted_json import decode_json
-from services.tools.command import lock_state_file, progress, run_command
-from services.tools.migrate import run
-from services.tools.migrate.history import can_export
-from services.tools.migrate.journal import load_journal
-from services.tools.migrate.migration import Migration
-from services.tools.migrate.origins import ASSUMPTION_FLAG
-from services.tools.migrate.selection import Settings
-from services.tools.migrate.way_back import WayBack
-from services.tools.staging import check_release
-from services.tools.tasks import run_async
+from natsfleet.shared.backup.archive import HISTORY_FORMAT_MIN
+from natsfleet.shared.backup.requests import BackupAccounts
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.settings import ConnectionSettings, add_connection_options, apply_context, read_flags
+from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.shared.wire.jetstream_values import is_valid_name
+from natsfleet.shared.wire.text_files import decode_text
+from natsfleet.shared.wire.untrusted_json import decode_json
+from natsfleet.tools.command import lock_state_file, progress, run_command
+from natsfleet.tools.migrate import run
+from natsfleet.tools.migrate.history import can_export
+from natsfleet.tools.migrate.journal import load_journal
+from natsfleet.tools.migrate.migration import Migration
+from natsfleet.tools.migrate.origins import ASSUMPTION_FLAG
+from natsfleet.tools.migrate.selection import Settings
+from natsfleet.tools.migrate.way_back import WayBack
+from natsfleet.tools.staging import check_release
+from natsfleet.tools.tasks import run_async
 
 
 class _Logins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"source": "from", "target": "to"}):

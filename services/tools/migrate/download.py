@@ -13,17 +13,17 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from services.shared.backup.archive import END, encode_entry
-from services.shared.backup.consumers import SavedConsumer
-from services.shared.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
-from services.shared.backup.spool import open_spool
-from services.shared.client.client import Inbox, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import READER_PREFIX, ApiError, JetStream
-from services.shared.net.jetstream import ConsumerInfo, StreamInfo
-from services.shared.process.command_line import ProgressBar
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.tools.tasks import compute, map_at_once
+from natsfleet.shared.backup.archive import END, encode_entry
+from natsfleet.shared.backup.consumers import SavedConsumer
+from natsfleet.shared.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
+from natsfleet.shared.backup.spool import open_spool
+from natsfleet.shared.client.client import Inbox, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import READER_PREFIX, ApiError, JetStream
+from natsfleet.shared.net.jetstream import ConsumerInfo, StreamInfo
+from natsfleet.shared.process.command_line import ProgressBar
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.tools.tasks import compute, map_at_once
 
 CHUNK_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 128 << 10

@@ -12,14 +12,14 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.net.jetstream import StreamInfo, StreamState
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import progress
-from services.tools.migrate.journal import StreamRecord
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.net.jetstream import StreamInfo, StreamState
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate.journal import StreamRecord
 
 FROZEN_PREFIX: Final = "_MIGRATED."
 PAUSED_UNTIL: Final = "2200-01-01T00:00:00Z"

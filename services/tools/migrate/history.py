@@ -5,14 +5,14 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from services.shared.backup.requests import ImportBatch
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.net.jetstream import StreamState
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.tools.command import progress
-from services.tools.staging import load
-from services.tools.stream_reader import StreamReader
+from natsfleet.shared.backup.requests import ImportBatch
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.net.jetstream import StreamState
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.tools.command import progress
+from natsfleet.tools.staging import load
+from natsfleet.tools.stream_reader import StreamReader
 
 PROBE_TIMEOUT_S: Final = 2.0
 

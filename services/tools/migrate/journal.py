@@ -7,10 +7,10 @@ from typing import Literal
 
 import msgspec
 
-from services.shared.client.errors import CommandError
-from services.shared.files.atomic_write import write_atomically
-from services.shared.net.jetstream import StreamState
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.net.jetstream import StreamState
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 
 class StreamRecord(msgspec.Struct):

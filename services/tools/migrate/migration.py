@@ -7,23 +7,23 @@ from typing import Final
 
 import msgspec
 
-from services.shared.backup.plans import PlannedStream, PlanRequest, StreamPlan
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.net.jetstream import StreamInfo, StreamState
-from services.shared.wire.jetstream_values import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
-from services.shared.wire.plurals import counted
-from services.shared.wire.quote import quote
-from services.tools.command import progress
-from services.tools.migrate import freeze
-from services.tools.migrate.history import copy_history
-from services.tools.migrate.journal import Journal, StreamRecord
-from services.tools.migrate.mqtt_queues import check_mqtt_queues
-from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
-from services.tools.migrate.selection import Settings, list_session_streams, select_streams
-from services.tools.migrate.verify import Verdict, verify
-from services.tools.staging import create_staged, plan_streams, set_positions
+from natsfleet.shared.backup.plans import PlannedStream, PlanRequest, StreamPlan
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.net.jetstream import StreamInfo, StreamState
+from natsfleet.shared.wire.jetstream_values import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate import freeze
+from natsfleet.tools.migrate.history import copy_history
+from natsfleet.tools.migrate.journal import Journal, StreamRecord
+from natsfleet.tools.migrate.mqtt_queues import check_mqtt_queues
+from natsfleet.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
+from natsfleet.tools.migrate.selection import Settings, list_session_streams, select_streams
+from natsfleet.tools.migrate.verify import Verdict, verify
+from natsfleet.tools.staging import create_staged, plan_streams, set_positions
 
 SETTLE_ATTEMPTS: Final = 20
 

@@ -8,13 +8,13 @@ from typing import Final
 import msgspec
 import trio
 
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.wire.mqtt import MQTT_MESSAGES_PREFIX, MQTT_MESSAGES_STREAM
-from services.shared.wire.plurals import counted
-from services.shared.wire.quote import quote
-from services.tools.migrate.freeze import POLL_S
-from services.tools.migrate.selection import Settings, list_session_streams
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_PREFIX, MQTT_MESSAGES_STREAM
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote
+from natsfleet.tools.migrate.freeze import POLL_S
+from natsfleet.tools.migrate.selection import Settings, list_session_streams
 
 QUEUE_STREAMS: Final = (MQTT_MESSAGES_STREAM, "$MQTT_qos2in")
 """nats-server keeps a QoS 2 message in the second from its PUBREC until its publisher's PUBREL."""

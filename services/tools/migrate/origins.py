@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.net.jetstream import StreamInfo
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.migrate import freeze
-from services.tools.migrate.journal import StreamRecord
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.migrate import freeze
+from natsfleet.tools.migrate.journal import StreamRecord
 
 ASSUMPTION_FLAG: Final = "--assume-no-work-queue"
 

@@ -6,19 +6,19 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from services.shared.backup.archive import encode_entry
-from services.shared.backup.consumers import ConsumerState
-from services.shared.backup.requests import ImportBatch, RemovedRange
-from services.shared.client.jetstream import JetStream
-from services.shared.engine.commands import SequenceRange
-from services.shared.net.jetstream import ConsumerInfo, StreamInfo, StreamState
-from services.shared.process.command_line import ProgressBar
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import ORDER_KEY, SequencePair
-from services.shared.wire.plurals import counted
-from services.tools.command import progress
-from services.tools.migrate.download import download_consumers, download_messages
-from services.tools.staging import define_consumers, load
+from natsfleet.shared.backup.archive import encode_entry
+from natsfleet.shared.backup.consumers import ConsumerState
+from natsfleet.shared.backup.requests import ImportBatch, RemovedRange
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.engine.commands import SequenceRange
+from natsfleet.shared.net.jetstream import ConsumerInfo, StreamInfo, StreamState
+from natsfleet.shared.process.command_line import ProgressBar
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import ORDER_KEY, SequencePair
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate.download import download_consumers, download_messages
+from natsfleet.tools.staging import define_consumers, load
 
 DELETED_LIST_MAX: Final = 1_000_000
 """Above this many interior deletes, gaps are derived from the messages instead of the server's list."""

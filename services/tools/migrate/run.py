@@ -9,16 +9,16 @@ from typing import Final, Protocol, TypedDict
 
 import trio
 
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.wire.plurals import counted
-from services.tools.command import progress
-from services.tools.migrate import freeze
-from services.tools.migrate.journal import StreamRecord
-from services.tools.migrate.migration import Migration
-from services.tools.migrate.origins import AccountStreams, check_origins, has_external_origin
-from services.tools.migrate.verify import Verdict
-from services.tools.migrate.way_back import WayBack
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate import freeze
+from natsfleet.tools.migrate.journal import StreamRecord
+from natsfleet.tools.migrate.migration import Migration
+from natsfleet.tools.migrate.origins import AccountStreams, check_origins, has_external_origin
+from natsfleet.tools.migrate.verify import Verdict
+from natsfleet.tools.migrate.way_back import WayBack
 
 CAUGHT_UP_S: Final = 1.0
 """Catch-up ends when a round takes less than this, or is not clearly faster than the previous one."""

@@ -6,9 +6,9 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from services.shared.client.jetstream import JetStream
-from services.shared.net.jetstream import StreamInfo
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 MQTT_PREFIX: Final = "$MQTT_"
 MQTT_RETAINED: Final = "$MQTT_rmsgs"

@@ -8,15 +8,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypedDict
 
-from services.shared.backup.reader import Batch
-from services.shared.client.jetstream import JetStream
-from services.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
-from services.shared.net.jetstream import StreamInfo, StreamState
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.plurals import counted
-from services.tools.command import progress
-from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
-from services.tools.tasks import compute
+from natsfleet.shared.backup.reader import Batch
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
+from natsfleet.shared.net.jetstream import StreamInfo, StreamState
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
+from natsfleet.tools.tasks import compute
 
 _PREFERRED_WAYS: Final = (Way.CONSUMER, Way.SNAPSHOT, Way.GETS)
 """A copy uses a consumer only across a leafnode connection, or where nothing else can read the stream."""

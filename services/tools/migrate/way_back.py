@@ -10,23 +10,23 @@ from typing import IO, Final
 
 import msgspec
 
-from services.shared.backup.reader import rewrite_messages
-from services.shared.backup.spool import open_spool
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import READER_PREFIX, JetStream
-from services.shared.engine.native import drop_origin_identities
-from services.shared.net.jetstream import StreamInfo
-from services.shared.process.command_line import ProgressBar
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import STAGED_KEY
-from services.tools.command import progress
-from services.tools.migrate import freeze
-from services.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_snapshot
-from services.tools.migrate.journal import StreamRecord
-from services.tools.migrate.mqtt_queues import check_mqtt_queues
-from services.tools.migrate.selection import Settings, select_streams
-from services.tools.migrate.verify import Verdict, verify
-from services.tools.tasks import compute
+from natsfleet.shared.backup.reader import rewrite_messages
+from natsfleet.shared.backup.spool import open_spool
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import READER_PREFIX, JetStream
+from natsfleet.shared.engine.native import drop_origin_identities
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.process.command_line import ProgressBar
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.tools.command import progress
+from natsfleet.tools.migrate import freeze
+from natsfleet.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_snapshot
+from natsfleet.tools.migrate.journal import StreamRecord
+from natsfleet.tools.migrate.mqtt_queues import check_mqtt_queues
+from natsfleet.tools.migrate.selection import Settings, select_streams
+from natsfleet.tools.migrate.verify import Verdict, verify
+from natsfleet.tools.tasks import compute
 
 RESTORE_END_S: Final = 3600.0
 """The server answers the last chunk of a restore only when it has stored the whole stream."""

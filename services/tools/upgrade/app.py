@@ -5,17 +5,17 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from services.shared.client.errors import CommandError
-from services.shared.process.command_line import add_json_option, command_parser
-from services.tools.command import lock_state_file, progress, run_command
-from services.tools.upgrade.checks import Tolerances
-from services.tools.upgrade.compose import Compose
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.journal import Journal
-from services.tools.upgrade.processes import Processes
-from services.tools.upgrade.rollout import Outcome, Rollout
-from services.tools.upgrade.secret_change import SECRETS, SecretChange
-from services.tools.upgrade.systemd import Systemd
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.tools.command import lock_state_file, progress, run_command
+from natsfleet.tools.upgrade.checks import Tolerances
+from natsfleet.tools.upgrade.compose import Compose
+from natsfleet.tools.upgrade.deployment import Deployment, Node
+from natsfleet.tools.upgrade.journal import Journal
+from natsfleet.tools.upgrade.processes import Processes
+from natsfleet.tools.upgrade.rollout import Outcome, Rollout
+from natsfleet.tools.upgrade.secret_change import SECRETS, SecretChange
+from natsfleet.tools.upgrade.systemd import Systemd
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import NamedTuple, TypedDict
 
-from services.tools.probe import Response
+from natsfleet.tools.probe import Response
 
 
 class _GroupAtRisk(TypedDict):

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.tools.command import progress
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.monitors import Monitors
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.command import progress
+from natsfleet.tools.upgrade.deployment import Deployment, Node
+from natsfleet.tools.upgrade.monitors import Monitors
 
 POLL_S: Final = 0.25
 PROGRESS_S: Final = 5.0

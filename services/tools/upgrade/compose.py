@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
-from services.shared.client.errors import CommandError
-from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.command import progress
-from services.tools.upgrade import compose_files, kept_definitions
-from services.tools.upgrade.compose_definition import (
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
+from natsfleet.tools.command import progress
+from natsfleet.tools.upgrade import compose_files, kept_definitions
+from natsfleet.tools.upgrade.compose_definition import (
     Container,
     Service,
     describe_differences,
@@ -20,8 +20,8 @@ from services.tools.upgrade.compose_definition import (
     get_mounts,
     get_ports,
 )
-from services.tools.upgrade.compose_project import ComposeProject, has_image, inspect_image
-from services.tools.upgrade.deployment import (
+from natsfleet.tools.upgrade.compose_project import ComposeProject, has_image, inspect_image
+from natsfleet.tools.upgrade.deployment import (
     LOCAL_NODE_VARIABLE,
     Completed,
     DefinitionChanges,
@@ -32,9 +32,9 @@ from services.tools.upgrade.deployment import (
     run,
     try_run,
 )
-from services.tools.upgrade.identity import mismatch, parse_varz
-from services.tools.upgrade.journal import KeptDefinitions
-from services.tools.upgrade.risks import Risk
+from natsfleet.tools.upgrade.identity import mismatch, parse_varz
+from natsfleet.tools.upgrade.journal import KeptDefinitions
+from natsfleet.tools.upgrade.risks import Risk
 
 NODE_LABEL: Final = "natsfleet.node"
 MONITORING_PORT: Final = 8222

@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias, TypedDict, cast
 
-from services.shared.wire.times import format_go_duration
-from services.tools.upgrade.risks import Risk
+from natsfleet.shared.wire.times import format_go_duration
+from natsfleet.tools.upgrade.risks import Risk
 
 Service: TypeAlias = dict[str, object]
 """The options of a service, as `docker compose config` prints them. That doubles every dollar sign."""

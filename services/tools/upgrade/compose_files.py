@@ -13,8 +13,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from services.shared.files.atomic_write import write_atomically
-from services.tools.upgrade.compose_definition import Service, get_environment, get_mounts
+from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.tools.upgrade.compose_definition import Service, get_environment, get_mounts
 
 OVERRIDE_FILE: Final = "rolling-upgrade.compose.yml"
 _DOTENV: Final = Path(".env")

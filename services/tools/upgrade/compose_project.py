@@ -10,9 +10,9 @@ from functools import cache
 from itertools import islice, permutations
 from typing import Final, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.tools.upgrade import compose_files
-from services.tools.upgrade.compose_definition import (
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.upgrade import compose_files
+from natsfleet.tools.upgrade.compose_definition import (
     Container,
     ContainerConfig,
     Service,
@@ -22,7 +22,7 @@ from services.tools.upgrade.compose_definition import (
     get_mounts,
     read_definition,
 )
-from services.tools.upgrade.deployment import run, try_run
+from natsfleet.tools.upgrade.deployment import run, try_run
 
 _LABEL: Final = "com.docker.compose."
 _ORDERS_MAX: Final = 32

@@ -9,10 +9,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.tools.probe import Response
-from services.tools.upgrade.journal import KeptDefinitions
-from services.tools.upgrade.risks import Risk, StorageUse
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.probe import Response
+from natsfleet.tools.upgrade.journal import KeptDefinitions
+from natsfleet.tools.upgrade.risks import Risk, StorageUse
 
 COMMAND_TIMEOUT_S: Final = 600.0
 LOCAL_NODE_VARIABLE: Final = "NATSFLEET_LOCAL_NODE"

@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.tools.upgrade.deployment import Node, Varz
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.upgrade.deployment import Node, Varz
 
 _LISTENING: Final = "0A"
 

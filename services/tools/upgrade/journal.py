@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 from typing import Final, NotRequired, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.shared.files.atomic_write import write_atomically
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.files.atomic_write import write_atomically
 
 _OPTIONAL_FIELDS: Final = (
     *("targets", "restarts", "files", "definitions", "is_final"),

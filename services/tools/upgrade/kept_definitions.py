@@ -12,10 +12,10 @@ import os
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
-from services.shared.client.errors import CommandError
-from services.tools.upgrade.compose_definition import Container, Service
-from services.tools.upgrade.deployment import run
-from services.tools.upgrade.journal import KeptDefinitions
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.upgrade.compose_definition import Container, Service
+from natsfleet.tools.upgrade.deployment import run
+from natsfleet.tools.upgrade.journal import KeptDefinitions
 
 Definitions: TypeAlias = Mapping[str, Service | None]
 """By the name of the service. None stands for a service that did not exist."""

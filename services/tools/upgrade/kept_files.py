@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from services.shared.client.errors import CommandError
-from services.tools.command import progress
-from services.tools.upgrade import config_copies
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.journal import Journal, KeptFile
-from services.tools.upgrade.plan import ChangedFile
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.command import progress
+from natsfleet.tools.upgrade import config_copies
+from natsfleet.tools.upgrade.deployment import Deployment, Node
+from natsfleet.tools.upgrade.journal import Journal, KeptFile
+from natsfleet.tools.upgrade.plan import ChangedFile
 
 
 class KeptFiles:

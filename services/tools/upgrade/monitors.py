@@ -10,12 +10,12 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.tools.command import progress
-from services.tools.probe import Response, probe
-from services.tools.upgrade.checks import Verdict, parse_verdict
-from services.tools.upgrade.deployment import Deployment, Node, Varz
-from services.tools.upgrade.identity import parse_varz
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.command import progress
+from natsfleet.tools.probe import Response, probe
+from natsfleet.tools.upgrade.checks import Verdict, parse_verdict
+from natsfleet.tools.upgrade.deployment import Deployment, Node, Varz
+from natsfleet.tools.upgrade.identity import parse_varz
 
 _ANSWERS: Final = (200, 503)
 _NEEDS_LOGIN: Final = 401

@@ -6,15 +6,15 @@ import json
 from collections.abc import Sequence
 from typing import Literal, NamedTuple, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.shared.config.errors import explain_missing_variable
-from services.shared.telemetry.release import STORE_FORMAT_MIN
-from services.shared.wire.stored_formats import UPGRADE_PATHS
-from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_compatible
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.monitors import Monitors
-from services.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_storage_limits, compare_summaries
-from services.tools.upgrade.shared_credential import SharedCredential
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.config.errors import explain_missing_variable
+from natsfleet.shared.telemetry.release import STORE_FORMAT_MIN
+from natsfleet.shared.wire.stored_formats import UPGRADE_PATHS
+from natsfleet.tools.upgrade.checks import BuildInfo, Tolerances, check_build_compatible
+from natsfleet.tools.upgrade.deployment import Deployment, Node
+from natsfleet.tools.upgrade.monitors import Monitors
+from natsfleet.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_storage_limits, compare_summaries
+from natsfleet.tools.upgrade.shared_credential import SharedCredential
 
 
 class BuildError(CommandError):

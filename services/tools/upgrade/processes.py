@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.upgrade.deployment import (
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
+from natsfleet.tools.upgrade.deployment import (
     COMMAND_TIMEOUT_S,
     LOCAL_NODE_VARIABLE,
     Completed,
@@ -26,8 +26,8 @@ from services.tools.upgrade.deployment import (
     run,
     try_run,
 )
-from services.tools.upgrade.identity import check_owner, parse_listening_ports
-from services.tools.upgrade.journal import Keeper, Launch
+from natsfleet.tools.upgrade.identity import check_owner, parse_listening_ports
+from natsfleet.tools.upgrade.journal import Keeper, Launch
 
 POLL_S: Final = 0.02
 KEEPER_S: Final = 7 * 24 * 3600

@@ -6,17 +6,17 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.shared.wire.plurals import counted
-from services.tools.command import progress
-from services.tools.probe import probe
-from services.tools.upgrade.checks import Tolerances, check_can_stop
-from services.tools.upgrade.cluster import Admin, NoAccessError, wait
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.journal import Journal
-from services.tools.upgrade.kept_files import KeptFiles
-from services.tools.upgrade.monitors import LIVENESS_PAGE, Monitors
-from services.tools.upgrade.plan import BuildError, Planner, Step
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.tools.command import progress
+from natsfleet.tools.probe import probe
+from natsfleet.tools.upgrade.checks import Tolerances, check_can_stop
+from natsfleet.tools.upgrade.cluster import Admin, NoAccessError, wait
+from natsfleet.tools.upgrade.deployment import Deployment, Node
+from natsfleet.tools.upgrade.journal import Journal
+from natsfleet.tools.upgrade.kept_files import KeptFiles
+from natsfleet.tools.upgrade.monitors import LIVENESS_PAGE, Monitors
+from natsfleet.tools.upgrade.plan import BuildError, Planner, Step
 
 PREFLIGHT_S: Final = 5.0
 """Long enough for an election.

@@ -11,11 +11,11 @@ from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Final, NamedTuple, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.tools.command import progress
-from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.journal import Journal
-from services.tools.upgrade.rollout import Outcome, Rollout
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.command import progress
+from natsfleet.tools.upgrade.deployment import Deployment, Node
+from natsfleet.tools.upgrade.journal import Journal
+from natsfleet.tools.upgrade.rollout import Outcome, Rollout
 
 SECRETS: Final = ("route", "system")
 _ENTROPY_BYTES: Final = 32

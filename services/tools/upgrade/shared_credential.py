@@ -13,10 +13,10 @@ from functools import cached_property
 from pathlib import PurePath
 from typing import Final, NamedTuple, TypedDict
 
-from services.shared.client.errors import CommandError
-from services.tools.upgrade.deployment import Node
-from services.tools.upgrade.monitors import Monitors
-from services.tools.upgrade.risks import Risk, Summary
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.upgrade.deployment import Node
+from natsfleet.tools.upgrade.monitors import Monitors
+from natsfleet.tools.upgrade.risks import Risk, Summary
 
 NAMED_MAX: Final = 20
 _USERS_FILE: Final = "secrets/leafnodes.conf"

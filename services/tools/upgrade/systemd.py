@@ -7,9 +7,9 @@ import shlex
 from collections.abc import Sequence
 from typing import Final
 
-from services.shared.client.errors import CommandError
-from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.upgrade.deployment import (
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
+from natsfleet.tools.upgrade.deployment import (
     LOCAL_NODE_VARIABLE,
     Completed,
     Deployment,
@@ -19,7 +19,7 @@ from services.tools.upgrade.deployment import (
     run,
     try_run,
 )
-from services.tools.upgrade.identity import check_owner, parse_listening_ports
+from natsfleet.tools.upgrade.identity import check_owner, parse_listening_ports
 
 _RUN_AS_PROCESS: Final = """
 import os, sys

@@ -285,6 +285,6 @@ def test_full_resolver_is_required(resolver: str) -> None:
 
 
 def test_resolver_imports_no_web_server_by_default() -> None:
-    program = "import sys, services.resolver.app; print(*sys.modules)"
+    program = "import sys, natsfleet.resolver.app; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", program], cwd=REPOSITORY, check=True, capture_output=True).stdout
     assert {b"trio", b"starlette", b"uvicorn"} & set(modules.split()) == {b"trio"}

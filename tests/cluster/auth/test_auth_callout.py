@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from services.router.startup import CIDS_PER_ROUTER
+from natsfleet.router.startup import CIDS_PER_ROUTER
 from tests.conftest import Dial
 from tests.kit.auth_callout import (
     AUTH_SUBJECT,

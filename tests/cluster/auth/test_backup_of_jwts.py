@@ -2,11 +2,11 @@
 
 import trio
 
-from services.shared.backup.requests import BackupAccounts
-from services.shared.client.client import connect
-from services.shared.client.jetstream import JetStream
-from services.shared.client.settings import ConnectionSettings
-from services.tools.backup.deployment import Deployment
+from natsfleet.shared.backup.requests import BackupAccounts
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.tools.backup.deployment import Deployment
 from tests.kit.jwts import Issuer
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server

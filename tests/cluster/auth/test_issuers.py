@@ -13,12 +13,12 @@ import nats
 import pytest
 import trio
 
-from services.router.auth.issuers.key_sources import fetch_keys
-from services.router.auth.issuers.keys import KeySetError
-from services.shared.client.client import connect
-from services.shared.client.errors import CommandError
-from services.shared.client.settings import ConnectionSettings
-from services.shared.config.options.issuers import KeySource
+from natsfleet.router.auth.issuers.key_sources import fetch_keys
+from natsfleet.router.auth.issuers.keys import KeySetError
+from natsfleet.shared.client.client import connect
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.shared.config.options.issuers import KeySource
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.console import ConsoleClient, problems, until_problem
 from tests.kit.eventually import eventually, every, pace
@@ -357,7 +357,7 @@ async def test_keycloak_example(provider, tmp_path, login):
 
 
 def test_router_loads_no_library_for_issuers_without_them():
-    code = "import sys, services.router.server, services.router.dry_run; print({'jwt', 'httpx'} & set(sys.modules))"
+    code = "import sys, natsfleet.router.server, natsfleet.router.dry_run; print({'jwt', 'httpx'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
 
 

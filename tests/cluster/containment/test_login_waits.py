@@ -9,7 +9,7 @@ import bcrypt
 import pytest
 import trio
 
-from services.shared.net.turns import LATE_S
+from natsfleet.shared.net.turns import LATE_S
 from tests.kit.auth_callout import CalloutService, callout_config
 from tests.kit.eventually import eventually
 from tests.kit.leafnode_peer import leaf_peer, leaf_port

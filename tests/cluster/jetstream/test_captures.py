@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from services.shared.backup.requests import Piece
+from natsfleet.shared.backup.requests import Piece
 from tests.conformance.jetstream.test_snapshots import parse_archive
 from tests.kit.dead_letters import TARGET_KEY, create_streams, read_stream, respond
 from tests.kit.eventually import eventually, pace

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from services.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.base62 import short_hash
 from tests.cluster.jetstream.test_placement import ACCOUNTS, get_peer_names, wait_for_stream
 from tests.kit.clusters import connected_client
 from tests.kit.eventually import eventually

@@ -4,7 +4,7 @@ import json
 
 import trio
 
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.direct_gets import try_direct_get, try_exchange
 from tests.kit.eventually import consistently, eventually, every
 from tests.simulator.scenarios import simulated, simulated_cluster

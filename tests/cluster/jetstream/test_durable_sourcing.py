@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.base62 import short_hash
 from tests.cluster.jetstream.test_leafnode_domains import Kinds, pairs, two_sites, wait_for_api
 from tests.conformance.jetstream.test_mirrors_and_sources import get_headers
 from tests.conformance.jetstream.test_sourcing_rules import get_payload, wait_for_state

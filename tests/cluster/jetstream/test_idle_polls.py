@@ -1,7 +1,7 @@
 """The control plane's periodic reads of the stream worker."""
 
-from services.jetstream_node.storage.worker_client import IDLE_POLL_S
-from services.shared.engine.operations import LocalUsage
+from natsfleet.jetstream_node.storage.worker_client import IDLE_POLL_S
+from natsfleet.shared.engine.operations import LocalUsage
 from tests.kit.eventually import eventually, every
 from tests.simulator.scenarios import simulated, simulated_cluster
 

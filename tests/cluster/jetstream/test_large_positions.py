@@ -2,8 +2,8 @@
 
 import json
 
-from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
-from services.shared.engine.native import S2Session
+from natsfleet.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
+from natsfleet.shared.engine.native import S2Session
 
 MESSAGES = 200_000
 CHUNK_BYTES = 512 << 10

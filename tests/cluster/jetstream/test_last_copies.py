@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.eventually import pace
 from tests.kit.jetstream_clusters import ACCOUNTS, RECOVERY_S
 from tests.simulator.scenarios import simulated, simulated_cluster

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from services.shared.process.role_plan import JETSTREAM_ROLE
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE
 from tests.cluster.jetstream.test_placement import ACCOUNTS
 from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster

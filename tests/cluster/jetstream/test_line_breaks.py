@@ -9,9 +9,9 @@ import json
 import msgspec.inspect
 import pytest
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from tests.kit.jetstream import JETSTREAM, JetStreamClient, header_block, jetstream_client
 from tests.kit.leafnode_peer import leaf_peer
 from tests.kit.mqtt import unique

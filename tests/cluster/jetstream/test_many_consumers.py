@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from services.shared.process.batches import PAGE_SIZE
+from natsfleet.shared.process.batches import PAGE_SIZE
 from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import JetStreamCluster
 

@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 import trio
 
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.direct_gets import try_exchange
 from tests.kit.eventually import eventually, every
 from tests.kit.jetstream import JetStreamClient

@@ -8,8 +8,8 @@ from collections import Counter
 
 import pytest
 
-from services.jetstream_node.api.meta_leader.move_commits import MOVES_AT_ONCE
-from services.jetstream_node.monitoring.incidents import CHECK_INTERVAL_S, STALLED_CHECKS
+from natsfleet.jetstream_node.api.meta_leader.move_commits import MOVES_AT_ONCE
+from natsfleet.jetstream_node.monitoring.incidents import CHECK_INTERVAL_S, STALLED_CHECKS
 from tests.cluster.jetstream.test_placement import ACCOUNTS, TAGS, get_peer_names, is_settled, wait_for_stream
 from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream import jetstream_client

@@ -1,7 +1,7 @@
 """A node that restarts takes clients only once it knows where the cluster's streams are."""
 
-from services.shared.cluster.links import handshake_io
-from services.shared.engine.operations import META
+from natsfleet.shared.cluster.links import handshake_io
+from natsfleet.shared.engine.operations import META
 from tests.kit.deployments import ROUTE_HASH, ROUTE_PASSWORD
 from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream_clusters import JetStreamCluster

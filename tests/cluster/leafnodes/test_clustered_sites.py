@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import trio
 from msgspec.structs import replace
 
-from services.tools.edge.join_token import decode_token, encode_token
+from natsfleet.tools.edge.join_token import decode_token, encode_token
 from tests.kit.console import problems, until_problem
 from tests.kit.deployments import Deployment
 from tests.kit.edge_hub import Device, EdgeHub

@@ -2,7 +2,7 @@
 
 import time
 
-from services.shared.wire.times import parse_rfc3339_ns
+from natsfleet.shared.wire.times import parse_rfc3339_ns
 from tests.cluster.leafnodes.test_sources_of_sites import listener, site_config
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client

@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from services.router.edge.settings import store as settings
-from services.shared.system.enrolment import ENDPOINT, AddSite, hash_secret
-from services.shared.wire import edge
+from natsfleet.router.edge.settings import store as settings
+from natsfleet.shared.system.enrolment import ENDPOINT, AddSite, hash_secret
+from natsfleet.shared.wire import edge
 from tests.kit import site_matrix as matrix
 from tests.kit.deployments import Deployment
 from tests.kit.edge_hub import Device, EdgeHub

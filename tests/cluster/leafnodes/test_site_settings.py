@@ -9,7 +9,7 @@ import bcrypt
 import msgspec
 import pytest
 
-from services.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
 from tests.kit.console import LOGIN, ConsoleClient, column, load_page
 from tests.kit.deployments import Deployment
 from tests.kit.edge_hub import Device, EdgeHub, run_edge

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from services.router.leafnodes.sites import BURST_MAX
+from natsfleet.router.leafnodes.sites import BURST_MAX
 from tests.cluster.leafnodes.test_hub_cluster import remote, start_hub
 from tests.cluster.leafnodes.test_sources_of_sites import SOURCE, listener, site_config
 from tests.kit.browser import browser

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from services.router.edge.site_connections import CONNECTIONS_MAX
-from services.shared.wire import edge
+from natsfleet.router.edge.site_connections import CONNECTIONS_MAX
+from natsfleet.shared.wire import edge
 from tests.cluster.leafnodes.test_enrolment import REVOKED
 from tests.cluster.leafnodes.test_site_rights import CONSUMER_REQUEST, ScriptedSite
 from tests.kit.deployments import Deployment

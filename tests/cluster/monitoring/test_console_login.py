@@ -8,7 +8,7 @@ import httpx
 import pytest
 import trio
 
-from services.monitor.console.endpoints import PAGES
+from natsfleet.monitor.console.endpoints import PAGES
 from tests.kit import jwts
 from tests.kit.console import LOGIN, ConsoleClient, column, load_page, unused_link
 from tests.kit.eventually import eventually

@@ -4,7 +4,7 @@ import json
 from contextlib import AsyncExitStack
 from urllib.parse import parse_qsl
 
-from services.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
 from tests.kit.console import column, load_page, problems, until_problem
 from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 
-from services.shared.linux.usage import NodeUsage
+from natsfleet.shared.linux.usage import NodeUsage
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually

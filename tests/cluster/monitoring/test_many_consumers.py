@@ -3,7 +3,7 @@
 import gzip
 import json
 
-from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
+from natsfleet.shared.process.batches import BATCH_SIZE, PAGE_SIZE
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster

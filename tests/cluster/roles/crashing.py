@@ -1,6 +1,6 @@
 """A role that raises before it is ready."""
 
-from services.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

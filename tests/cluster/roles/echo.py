@@ -8,7 +8,7 @@ import socket
 
 import trio
 
-from services.shared.process.control import (
+from natsfleet.shared.process.control import (
     ControlChannel,
     Finished,
     LameDuck,
@@ -18,9 +18,9 @@ from services.shared.process.control import (
     ReloadAck,
     Stop,
 )
-from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.process.control_task import SupervisorCommand, run_control
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.telemetry.log import Logger
 
 
 def run(plan: RolePlan) -> int:

@@ -1,7 +1,7 @@
 """A role that reports a permanent startup failure."""
 
-from services.shared.process.control import ControlChannel, Failed
-from services.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.control import ControlChannel, Failed
+from natsfleet.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

@@ -3,8 +3,8 @@
 import os
 import select
 
-from services.shared.process.control import ControlChannel, Ready
-from services.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.control import ControlChannel, Ready
+from natsfleet.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

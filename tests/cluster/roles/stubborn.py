@@ -2,8 +2,8 @@
 
 import threading
 
-from services.shared.process.control import ControlChannel, Ready
-from services.shared.process.role_plan import RolePlan
+from natsfleet.shared.process.control import ControlChannel, Ready
+from natsfleet.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
 from tests.cluster.supervised import ECHO, eventually, has_exited, supervised
 
 MONITOR = {"name": "monitor", "module": "tests.cluster.roles.stubborn", "comm": "nf-monitor"}

@@ -45,7 +45,7 @@ def exec_module(loader, module):
     execute(loader, module)
 
 SourceFileLoader.exec_module = exec_module
-from services.cli.main import main
+from natsfleet.cli.main import main
 sys.exit(main())
 """
 
@@ -107,7 +107,7 @@ def modules(tmp_path_factory: pytest.TempPathFactory) -> ModulesByProcess:
 
 @pytest.mark.parametrize("process", BUDGETS)
 def test_process_stays_within_its_budget(modules: ModulesByProcess, process: str) -> None:
-    own = {name for name in modules[process] if name.startswith("services.")}
+    own = {name for name in modules[process] if name.startswith("natsfleet.")}
     libraries = modules[process] - own
     assert 0 < len(own) <= BUDGETS[process].own, sorted(own)
     assert len(libraries) <= BUDGETS[process].libraries, sorted(libraries)
@@ -123,13 +123,13 @@ def test_node_without_leafnodes_loads_no_code_for_sites(modules: ModulesByProces
 
 
 def test_node_without_mirrors_or_sources_loads_no_code_for_their_links(modules: ModulesByProcess) -> None:
-    assert "services.jetstream_node.sourcing.link" not in modules["nf-jetstream"]
+    assert "natsfleet.jetstream_node.sourcing.link" not in modules["nf-jetstream"]
 
 
 def test_single_node_loads_no_code_for_server_links(modules: ModulesByProcess) -> None:
     assert not modules["nf-router"] & {
-        "services.router.leafnodes.registry",
-        "services.shared.cluster.gateways.remote_clusters",
-        "services.shared.cluster.routes.engine_transport",
-        "services.shared.cluster.routes.mesh",
+        "natsfleet.router.leafnodes.registry",
+        "natsfleet.shared.cluster.gateways.remote_clusters",
+        "natsfleet.shared.cluster.routes.engine_transport",
+        "natsfleet.shared.cluster.routes.mesh",
     }

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from services.router.startup import CIDS_PER_ROUTER
+from natsfleet.router.startup import CIDS_PER_ROUTER
 from tests.kit.clusters import cluster_config, connected_client, wait_for_delivery
 from tests.kit.eventually import eventually, pace
 from tests.kit.monitoring import get

@@ -25,7 +25,7 @@ class Server:
 
     def __init__(self, directory: Path, *flags: str) -> None:
         shim = directory / "nats-server"
-        shim.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m services.cli.main server "$@"\n')
+        shim.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m natsfleet.cli.main server "$@"\n')
         shim.chmod(shim.stat().st_mode | stat.S_IXUSR)
         self.directory = directory
         self.log_path = directory / "stderr.log"
@@ -71,7 +71,7 @@ def run_server(directory: Path, *flags: str) -> Iterator[Server]:
 
 def run_cli(*args: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "services.cli.main", *args], cwd=ROOT, capture_output=True, text=True, timeout=20
+        [sys.executable, "-m", "natsfleet.cli.main", *args], cwd=ROOT, capture_output=True, text=True, timeout=20
     )
 
 

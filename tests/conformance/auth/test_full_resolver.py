@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.wire.untrusted_json import parse_json
 from tests.conftest import Dial, StartServer
 from tests.kit.clusters import cluster_config
 from tests.kit.eventually import eventually

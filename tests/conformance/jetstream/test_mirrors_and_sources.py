@@ -6,7 +6,7 @@ import base64
 import json
 from typing import Any
 
-from services.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.base62 import short_hash
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block
 

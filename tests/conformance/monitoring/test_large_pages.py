@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from services.router.monitoring.connection_endpoints import SUBSCRIPTIONS_PER_STEP
-from services.shared.process.steps import STEP_SIZE
+from natsfleet.router.monitoring.connection_endpoints import SUBSCRIPTIONS_PER_STEP
+from natsfleet.shared.process.steps import STEP_SIZE
 from tests.kit.servers import running_server
 from tests.kit.system_client import system_client
 

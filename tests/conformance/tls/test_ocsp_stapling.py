@@ -12,8 +12,8 @@ import trio
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509 import ocsp
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.net.tls import build_tls_client, tls_handshake
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.net.tls import build_tls_client, tls_handshake
 from tests.kit.eventually import eventually
 from tests.kit.ocsp_responder import MUST_STAPLE, Answer, OcspResponder
 from tests.kit.pki import LOOPBACK, issue

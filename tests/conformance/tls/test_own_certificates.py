@@ -12,7 +12,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
-from services.shared.config.pem import PemBlock
+from natsfleet.shared.config.pem import PemBlock
 from tests.kit.monitoring import get
 from tests.kit.pki import CA, LOOPBACK, Issued, PrivateKey, as_version_1, issue, signed_with_sha1
 from tests.kit.raw_client import raw_client

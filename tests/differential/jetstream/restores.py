@@ -28,7 +28,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from services.tools.backup import app, restore_app
+from natsfleet.tools.backup import app, restore_app
 from tests.differential.jetstream.differences import Difference
 from tests.differential.jetstream.driver import Driver
 from tests.differential.jetstream.fields import HOUR

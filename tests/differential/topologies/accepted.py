@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.subjects.tokens import matches
+from natsfleet.shared.subjects.tokens import matches
 from tests.differential.topologies.model import Topology
 from tests.differential.topologies.network import Event
 

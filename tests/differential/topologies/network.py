@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.differential.topologies.configuration import Configuration
 from tests.differential.topologies.connections import TIMEOUT_S, Connection, Message, Proxy
 from tests.differential.topologies.model import SUBJECTS, Client, Cluster, Permissions, Topology

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from services.shared.role_link.handshake import log_in
+from natsfleet.shared.role_link.handshake import log_in
 from tests.fuzz.live.setups import CLUSTER, HOST, LINK_TOKEN, Json, Port
 
 TIMEOUT_S: Final = 60.0

@@ -7,9 +7,9 @@ import re
 from dataclasses import dataclass, field
 from typing import Final
 
-from services.jetstream_node.meta.announcement import Announcement
-from services.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE
+from natsfleet.shared.wire.internal_subjects import INTERNAL_ERRORS
 from tests.fuzz.live.connection import Message
 from tests.fuzz.live.setups import BYSTANDER, NODE, PEER, Setup
 

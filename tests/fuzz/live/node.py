@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.fuzz.live.connection import TIMEOUT_S
 from tests.fuzz.live.setups import HOST, NODE, PEER, PEER_PORT_OFFSET, Configuration, Port, Setup
 from tests.kit.eventually import eventually_blocking

@@ -10,16 +10,16 @@ from typing import Final
 
 import msgspec
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.backup.consumers import CreateStep, PositionStep
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.rpc import messages as rpc
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.shared.backup.archive import END, MAGIC, encode_entry
-from services.shared.engine.operations import META
-from services.shared.wire import internal_subjects
-from services.shared.wire.go_json.encoding import to_json
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.backup.consumers import CreateStep, PositionStep
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.rpc import messages as rpc
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.shared.backup.archive import END, MAGIC, encode_entry
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.wire import internal_subjects
+from natsfleet.shared.wire.go_json.encoding import to_json
 from tests.fuzz.live.connection import Message
 from tests.fuzz.live.setups import CLUSTER, Json, Setup
 from tests.kit.warm_starts import REPOSITORY

@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from typing import Final, Literal, TypeAlias
 
-from services.jetstream_node.api.serving import endpoint_table as calls
-from services.router.mqtt.records import State, SubscriptionList
-from services.shared.process.role_plan import JETSTREAM_ROLE
-from services.shared.role_link.info import FIRST_LINK_CID
-from services.shared.wire import internal_subjects
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.serving import endpoint_table as calls
+from natsfleet.router.mqtt.records import State, SubscriptionList
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE
+from natsfleet.shared.role_link.info import FIRST_LINK_CID
+from natsfleet.shared.wire import internal_subjects
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.fuzz.live import mqtt_packets, samples
 from tests.fuzz.live.connection import TIMEOUT_S, ClosedError, Connection, Message, dial
 from tests.fuzz.live.exclusions import Exclusions

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from services.shared.engine.native import S2Session
+from natsfleet.shared.engine.native import S2Session
 from tests.fuzz.live import claims, mqtt_packets, samples
 from tests.fuzz.live.connection import Connection, Message, dial
 from tests.fuzz.live.samples import Sample

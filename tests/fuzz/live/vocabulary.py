@@ -6,8 +6,8 @@ import importlib
 import re
 from functools import cache
 
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.go_json.fields import Uint64, list_fields
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.go_json.fields import Uint64, list_fields
 from tests.kit.warm_starts import REPOSITORY
 
 
@@ -28,7 +28,7 @@ def header_names() -> list[bytes]:
 def request_options() -> list[tuple[str, str]]:
     """Return the name and Go type of each option of a `$SYS.REQ` request."""
     for module in ("router.monitoring.endpoints", "shared.system.jetstream_status"):
-        importlib.import_module(f"services.{module}")
+        importlib.import_module(f"natsfleet.{module}")
     names = {str: "string", bool: "bool", int: "int", list: "[]string", tuple: "[]string", dict: "map"}
     fields = (each for kind in RequestOptions.__subclasses__() for each in list_fields(kind))
     return sorted({(each.key, "uint64" if each.annotation == Uint64 else names[type(each.omitted)]) for each in fields})

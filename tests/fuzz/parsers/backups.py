@@ -12,15 +12,15 @@ from typing import Any, Final
 
 import msgspec
 
-from services.jetstream_node.api.handlers.fragments import decode_packed
-from services.jetstream_node.backup.consumers import build_position_step, decode_configs, plan_restore
-from services.jetstream_node.backup.loader import find_source_positions
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
-from services.shared.backup.consumers import SavedConsumer
-from services.shared.backup.reader import StreamBounds, open_backup, split_batches
-from services.shared.backup.requests import ImportBatch
-from services.shared.engine.native import S2Session, summarize_entries
+from natsfleet.jetstream_node.api.handlers.fragments import decode_packed
+from natsfleet.jetstream_node.backup.consumers import build_position_step, decode_configs, plan_restore
+from natsfleet.jetstream_node.backup.loader import find_source_positions
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
+from natsfleet.shared.backup.consumers import SavedConsumer
+from natsfleet.shared.backup.reader import StreamBounds, open_backup, split_batches
+from natsfleet.shared.backup.requests import ImportBatch
+from natsfleet.shared.engine.native import S2Session, summarize_entries
 from tests.fuzz.keys import NOW_NS, encode
 from tests.fuzz.mutations import mutate_binary
 from tests.fuzz.parsers import jetstream

@@ -19,16 +19,16 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 from cryptography.x509 import ocsp
 from cryptography.x509.oid import AuthorityInformationAccessOID, ExtendedKeyUsageOID
 
-from services.router.ocsp.cache import FILE_NAME, CacheEntry, ResponseCache, load_entries
-from services.router.ocsp.responses import ChainLink, OcspError, Response, find_issuer, must_staple
-from services.shared.cluster.certificate_auth import CertificateAuth
-from services.shared.config.options.tls import OcspCacheOptions
-from services.shared.config.pem import PemBlock, PemError, parse_pem
-from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair
-from services.shared.identity.certificates import PeerCertificate, parse_certificate
-from services.shared.identity.distinguished_names import parse_name
-from services.shared.identity.errors import CertificateError, NameSyntaxError
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.router.ocsp.cache import FILE_NAME, CacheEntry, ResponseCache, load_entries
+from natsfleet.router.ocsp.responses import ChainLink, OcspError, Response, find_issuer, must_staple
+from natsfleet.shared.cluster.certificate_auth import CertificateAuth
+from natsfleet.shared.config.options.tls import OcspCacheOptions
+from natsfleet.shared.config.pem import PemBlock, PemError, parse_pem
+from natsfleet.shared.config.schema.key_pairs import KeyPairError, check_key_pair
+from natsfleet.shared.identity.certificates import PeerCertificate, parse_certificate
+from natsfleet.shared.identity.distinguished_names import parse_name
+from natsfleet.shared.identity.errors import CertificateError, NameSyntaxError
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 from tests.fuzz import der
 from tests.fuzz.keys import EC_KEY, ED25519_KEY, NOW, NOW_NS, certify, key_bytes, rsa_key
 from tests.fuzz.runner import Parser, as_text

@@ -8,24 +8,24 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 
-from services.router.auth.authenticate import authenticate
-from services.router.auth.connect_options import ConnectOptions, parse_connect_options
-from services.router.auth.connect_trace import redact_connect
-from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.auth.errors import MalformedConnectError
-from services.router.auth.result import Authorized
-from services.router.connections.metadata import (
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.connect_options import ConnectOptions, parse_connect_options
+from natsfleet.router.auth.connect_trace import redact_connect
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind
+from natsfleet.router.auth.errors import MalformedConnectError
+from natsfleet.router.auth.result import Authorized
+from natsfleet.router.connections.metadata import (
     PendingClient,
     decode_metadata,
     encode_metadata,
     log_prefix_from_metadata,
 )
-from services.router.listeners.proxy_protocol import ProxyHeader, ProxyHeaderError, parse_proxy_header
-from services.router.websocket.cookies import cookie_credentials
-from services.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, upgrade_rules
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.identity.nkeys import KeyKind
-from services.shared.wire.origins import origin_policy
+from natsfleet.router.listeners.proxy_protocol import ProxyHeader, ProxyHeaderError, parse_proxy_header
+from natsfleet.router.websocket.cookies import cookie_credentials
+from natsfleet.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, upgrade_rules
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.identity.nkeys import KeyKind
+from natsfleet.shared.wire.origins import origin_policy
 from tests.fuzz.engine import install
 from tests.fuzz.keys import Nkey, encode
 from tests.fuzz.mutations import mutate_binary

@@ -13,29 +13,29 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
-from services.cli.check import check_startup
-from services.cli.flags import CheckConfig, Run, parse_command_line
-from services.router.config.advertise import split_host_port
-from services.router.config.compiler import enabled_cluster
-from services.router.connections.connect_handler import UNAUTHENTICATED
-from services.router.leafnodes.policy import compile_leaf_policy
-from services.shared.cluster.routes.engine_transport import ping_interval_ns, route_timeouts
-from services.shared.config.errors import ConfigError, ParseError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.config.options.accounts import MappingDestination, SubjectMapping
-from services.shared.config.options.node import Options
-from services.shared.config.reload.diff import diff_options
-from services.shared.config.units import DurationError, parse_duration_ns, parse_integer
-from services.shared.config.urls import parse_leaf_url, parse_route_url
-from services.shared.engine.native import Imports
-from services.shared.engine.rule_specs import StreamImportSpec
-from services.shared.engine.rules import compile_mappings, compile_permissions
-from services.shared.process.control import Reload, encode_record
-from services.shared.subjects.transform import find_import_error, find_transform_error
-from services.shared.telemetry.syslog import SyslogUrlError, parse_target
-from services.shared.wire.times import format_go_duration
-from services.supervisor.node.roles import ROLES
+from natsfleet.cli.check import check_startup
+from natsfleet.cli.flags import CheckConfig, Run, parse_command_line
+from natsfleet.router.config.advertise import split_host_port
+from natsfleet.router.config.compiler import enabled_cluster
+from natsfleet.router.connections.connect_handler import UNAUTHENTICATED
+from natsfleet.router.leafnodes.policy import compile_leaf_policy
+from natsfleet.shared.cluster.routes.engine_transport import ping_interval_ns, route_timeouts
+from natsfleet.shared.config.errors import ConfigError, ParseError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.config.options.accounts import MappingDestination, SubjectMapping
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.reload.diff import diff_options
+from natsfleet.shared.config.units import DurationError, parse_duration_ns, parse_integer
+from natsfleet.shared.config.urls import parse_leaf_url, parse_route_url
+from natsfleet.shared.engine.native import Imports
+from natsfleet.shared.engine.rule_specs import StreamImportSpec
+from natsfleet.shared.engine.rules import compile_mappings, compile_permissions
+from natsfleet.shared.process.control import Reload, encode_record
+from natsfleet.shared.subjects.transform import find_import_error, find_transform_error
+from natsfleet.shared.telemetry.syslog import SyslogUrlError, parse_target
+from natsfleet.shared.wire.times import format_go_duration
+from natsfleet.supervisor.node.roles import ROLES
 from tests.fuzz.engine import install, start_engine
 from tests.fuzz.keys import EC_KEY, ED25519_KEY, certify, key_bytes
 from tests.fuzz.mutations import NUMBER_LOOKALIKES, NUMBERS, STRINGS, mutate_bytes, odd_json_value

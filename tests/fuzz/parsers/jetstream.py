@@ -12,31 +12,31 @@ from typing import Any, Final
 
 import msgspec
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.api.handlers.request import parse_client, parse_requester_account
-from services.jetstream_node.backup.consumers import CreateStep, PositionStep
-from services.jetstream_node.consumers import validation as consumers
-from services.jetstream_node.consumers.metadata import parse_target
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.announcement import Announcement, decode_announcement
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
-from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.identity import parse_identity
-from services.jetstream_node.storage.node_file import parse_node_file
-from services.jetstream_node.streams import validation as streams
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.engine import commands, queries
-from services.shared.wire.go_json.decoding import from_json
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import decode_json, parse_json
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.read_scope import ReadScope
+from natsfleet.jetstream_node.api.handlers.request import parse_client, parse_requester_account
+from natsfleet.jetstream_node.backup.consumers import CreateStep, PositionStep
+from natsfleet.jetstream_node.consumers import validation as consumers
+from natsfleet.jetstream_node.consumers.metadata import parse_target
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.announcement import Announcement, decode_announcement
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
+from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.identity import parse_identity
+from natsfleet.jetstream_node.storage.node_file import parse_node_file
+from natsfleet.jetstream_node.streams import validation as streams
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.wire.go_json.decoding import from_json
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import decode_json, parse_json
 from tests.fuzz.keys import encode
 from tests.fuzz.runner import Parser
 from tests.fuzz.stream_worker import LocalStreams

@@ -9,34 +9,34 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
 
-from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
-from services.resolver.store import ClaimsStore
-from services.router.auth.authenticate import authenticate
-from services.router.auth.callout.response import SentRequest, decide_login
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind
-from services.router.auth.result import AuthContext, Authorized, Delegate
-from services.router.leafnodes.credentials import (
+from natsfleet.resolver.claims_handler import ClaimsHandler, ClaimsResult
+from natsfleet.resolver.store import ClaimsStore
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.callout.response import SentRequest, decide_login
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind
+from natsfleet.router.auth.result import AuthContext, Authorized, Delegate
+from natsfleet.router.leafnodes.credentials import (
     MalformedCredentialsError,
     Secret,
     build_credentials,
     parse_credentials,
 )
-from services.shared.config.errors import ConfigError
-from services.shared.config.jwt.active_accounts import parse_account_jwt, summarize_account, take_parsed
-from services.shared.config.jwt.pushed_accounts import with_changed_accounts
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
-from services.shared.config.urls import LeafUrl
-from services.shared.config.validation import validate_options
-from services.shared.files.jwt_store import decode_jwt
-from services.shared.identity import nkeys
-from services.shared.identity.errors import ClaimsError, NkeyError
-from services.shared.identity.jwt_validation import decode_unverified, extract_jwt, verify_jwt
-from services.shared.identity.nkeys import KeyKind
-from services.shared.identity.sealing import Sealer
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.jwt.active_accounts import parse_account_jwt, summarize_account, take_parsed
+from natsfleet.shared.config.jwt.pushed_accounts import with_changed_accounts
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.operators import OperatorOptions, ResolverDirectory
+from natsfleet.shared.config.urls import LeafUrl
+from natsfleet.shared.config.validation import validate_options
+from natsfleet.shared.files.jwt_store import decode_jwt
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.errors import ClaimsError, NkeyError
+from natsfleet.shared.identity.jwt_validation import decode_unverified, extract_jwt, verify_jwt
+from natsfleet.shared.identity.nkeys import KeyKind
+from natsfleet.shared.identity.sealing import Sealer
+from natsfleet.shared.wire.json_text import encode_json
 from tests.fuzz.engine import admit, install, start_engine
 from tests.fuzz.keys import JWT_HEADER, NOW_NS, NOW_S, Nkey, base64url, encode
 from tests.fuzz.mutations import mutate_binary, mutate_json

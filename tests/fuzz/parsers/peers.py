@@ -8,23 +8,23 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final, Protocol
 
-from services.router.auth.connect_options import parse_connect_options
-from services.router.auth.errors import MalformedConnectError
-from services.router.leafnodes import outbound_handshake as leaf
-from services.router.leafnodes.http_handshake import HttpError, UpgradeResult, upgrade_exchange, validate_upgrade
-from services.router.leafnodes.policy import build_leaf_permissions, check_leafnode, compile_leaf_policy
-from services.router.leafnodes.protocol import LeafConnect, parse_leaf_connect, redact_leaf_connect
-from services.router.websocket.upgrade import accept_value
-from services.shared.cluster.gateways import handshake as gateway
-from services.shared.cluster.gateways.protocol import GatewayInfo, LocalGateway, parse_gateway_info
-from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
-from services.shared.cluster.routes import handshake as route
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import PoolConfig
-from services.shared.cluster.routes.protocol import MalformedLineError, RouteInfo, parse_info
-from services.shared.engine.rules import compile_permissions
-from services.shared.role_link import handshake as role_link
+from natsfleet.router.auth.connect_options import parse_connect_options
+from natsfleet.router.auth.errors import MalformedConnectError
+from natsfleet.router.leafnodes import outbound_handshake as leaf
+from natsfleet.router.leafnodes.http_handshake import HttpError, UpgradeResult, upgrade_exchange, validate_upgrade
+from natsfleet.router.leafnodes.policy import build_leaf_permissions, check_leafnode, compile_leaf_policy
+from natsfleet.router.leafnodes.protocol import LeafConnect, parse_leaf_connect, redact_leaf_connect
+from natsfleet.router.websocket.upgrade import accept_value
+from natsfleet.shared.cluster.gateways import handshake as gateway
+from natsfleet.shared.cluster.gateways.protocol import GatewayInfo, LocalGateway, parse_gateway_info
+from natsfleet.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
+from natsfleet.shared.cluster.routes import handshake as route
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.pool import PoolConfig
+from natsfleet.shared.cluster.routes.protocol import MalformedLineError, RouteInfo, parse_info
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.role_link import handshake as role_link
 from tests.fuzz.engine import IDENTITY, install
 from tests.fuzz.keys import encode
 from tests.fuzz.runner import Parser, mutate_one_line, split_randomly

@@ -14,28 +14,28 @@ import msgspec
 from msgspec.structs import replace
 from starlette.datastructures import QueryParams
 
-from services.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
-from services.monitor.system.client import ServerQueryClient, ServerReply
-from services.monitor.system.link import Link
-from services.monitor.system.raw_json import indent_json
-from services.monitor.web.endpoints import ENDPOINTS
-from services.monitor.web.query import QueryError
-from services.resolver.parser import MessageParser
-from services.router.jetstream.client import StoreError
-from services.router.monitoring.pages import accstatz, connz, subsz
-from services.router.monitoring.routers.merge import MergedRequest
-from services.router.mqtt.records import State, SubscriptionList, decode_record
-from services.router.system.trace_event import parse_headers
-from services.shared.client.redrive.letters import StoredMessage, parse_letter
-from services.shared.config.options.node import Options
-from services.shared.engine.limits import engine_limits
-from services.shared.engine.mqtt import SessionStart
-from services.shared.engine.native import ForwardingEngine, MqttEngine
-from services.shared.system.known_servers import parse_sender
-from services.shared.system.requests import OptionsError, RequestOptions, parse_request_options
-from services.shared.system.server_info import ServerInfo
-from services.shared.wire.client_protocol import Message
-from services.shared.wire.json_text import encode_json
+from natsfleet.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from natsfleet.monitor.system.client import ServerQueryClient, ServerReply
+from natsfleet.monitor.system.link import Link
+from natsfleet.monitor.system.raw_json import indent_json
+from natsfleet.monitor.web.endpoints import ENDPOINTS
+from natsfleet.monitor.web.query import QueryError
+from natsfleet.resolver.parser import MessageParser
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.monitoring.pages import accstatz, connz, subsz
+from natsfleet.router.monitoring.routers.merge import MergedRequest
+from natsfleet.router.mqtt.records import State, SubscriptionList, decode_record
+from natsfleet.router.system.trace_event import parse_headers
+from natsfleet.shared.client.redrive.letters import StoredMessage, parse_letter
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.limits import engine_limits
+from natsfleet.shared.engine.mqtt import SessionStart
+from natsfleet.shared.engine.native import ForwardingEngine, MqttEngine
+from natsfleet.shared.system.known_servers import parse_sender
+from natsfleet.shared.system.requests import OptionsError, RequestOptions, parse_request_options
+from natsfleet.shared.system.server_info import ServerInfo
+from natsfleet.shared.wire.client_protocol import Message
+from natsfleet.shared.wire.json_text import encode_json
 from tests.fuzz.engine import IDENTITY
 from tests.fuzz.keys import encode
 from tests.fuzz.mutations import mutate_bytes

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 import trio
 
-from services.shared.system import enrolment
-from services.shared.wire.edge import format_upward_prefix
+from natsfleet.shared.system import enrolment
+from natsfleet.shared.wire.edge import format_upward_prefix
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.many_sites.requester import Requester, requester

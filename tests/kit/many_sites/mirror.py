@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from services.shared.wire.edge import format_downward_prefix
+from natsfleet.shared.wire.edge import format_downward_prefix
 from tests.kit.many_sites.frames import Frame, encode_leaf_message
 
 STREAM: Final = "KV_settings"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.many_sites.frames import Frame, encode_leaf_message
 
 FLOW_CONTROL_MESSAGES: Final = 32

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from services.shared.wire.edge import format_downward_prefix
+from natsfleet.shared.wire.edge import format_downward_prefix
 from tests.kit.edge_hub import run_edge
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import BlockedDirection, FaultProxy, fault_proxy_to

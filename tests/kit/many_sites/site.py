@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from services.shared.identity import nkeys
-from services.shared.wire.edge import MIRROR_API, SITE_USER, format_upward_prefix
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.wire.edge import MIRROR_API, SITE_USER, format_upward_prefix
 from tests.kit.eventually import every, pace
 from tests.kit.leafnode_peer import VERSION
 from tests.kit.many_sites.frames import Frame, FrameReader

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from services.shared.client.errors import CommandError
-from services.tools.backup.aws_settings import AwsSettings, Keys
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.backup.aws_settings import AwsSettings, Keys
 from tests.kit.aws_mock import WEB_TOKEN
 
 KEYS = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": "secret"}

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 import trio
 
-from services.shared.backup.requests import Fragment
+from natsfleet.shared.backup.requests import Fragment
 from tests.kit.dead_letters import create_streams, read_payloads, read_stream, respond
 from tests.kit.eventually import eventually
 from tests.operations.backup.commands import flip_bit, publish_random

@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from services.shared.backup.plans import name_replacement
+from natsfleet.shared.backup.plans import name_replacement
 from tests.kit.dead_letters import create_streams, read_payloads, respond
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client

@@ -12,9 +12,9 @@ from functools import partial
 import pytest
 import trio
 
-from services.shared.client.errors import CommandError
-from services.tools.backup import s3
-from services.tools.backup.storage import OutageError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools.backup import s3
+from natsfleet.tools.backup.storage import OutageError
 from tests.kit.aws_mock import SSO_TOKEN, WEB_TOKEN, Refusal
 from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually, eventually_blocking

@@ -6,8 +6,8 @@ import pytest
 import trio
 from msgspec.json import encode
 
-from services.shared.backup.plans import STAGING_HEADER, Staging
-from services.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.backup.plans import STAGING_HEADER, Staging
+from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block, jetstream_client
 from tests.kit.jetstream_clusters import ACCOUNTS, JetStreamCluster

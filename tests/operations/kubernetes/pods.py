@@ -11,8 +11,8 @@ import shutil
 import signal
 from contextlib import ExitStack
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
-from services.tools.probe import probe
+from natsfleet.shared.telemetry.boundary import REPORT_FILE_VARIABLE
+from natsfleet.tools.probe import probe
 from tests.kit.eventually import eventually_blocking
 from tests.kit.lab import lab_of_hosts
 from tests.kit.servers import ServerKind

@@ -242,7 +242,7 @@ def test_hook_removes_no_node_of_another_release(release):
 
 
 def test_release_without_the_command_can_be_upgraded_but_not_shrunk(release, tmp_path):
-    admin = (build := derived_build(tmp_path / "earlier")) / "services/tools/admin.py"
+    admin = (build := derived_build(tmp_path / "earlier")) / "natsfleet/tools/admin.py"
     admin.write_text(admin.read_text().replace("--keep", "--other"))
     release.image = Image(build)
     release.upgrade(3)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from services.router.dry_run import check_plan
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.live_config import LiveConfig
-from services.router.startup import ENTROPY_BYTES, build_core
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import ROUTER_ROLE, Identity, RolePlan
-from services.shared.telemetry.log import Logger
+from natsfleet.router.dry_run import check_plan
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.router.startup import ENTROPY_BYTES, build_core
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import ROUTER_ROLE, Identity, RolePlan
+from natsfleet.shared.telemetry.log import Logger
 from tests.kit.growth import Meter
 
 

@@ -10,14 +10,14 @@ from typing import Final
 
 import pytest
 
-from services.shared.cluster.routes.reload import diff_routes
-from services.shared.config.callout_validation import callout_errors
-from services.shared.config.fallbacks import ParsedFile
-from services.shared.config.load import no_drop_ins, no_stored_jwts, with_defaults
-from services.shared.config.options.node import Options
-from services.shared.config.reload.diff import diff_options
-from services.shared.config.schema.top_level import build_options
-from services.shared.config.validation import validate_options
+from natsfleet.shared.cluster.routes.reload import diff_routes
+from natsfleet.shared.config.callout_validation import callout_errors
+from natsfleet.shared.config.fallbacks import ParsedFile
+from natsfleet.shared.config.load import no_drop_ins, no_stored_jwts, with_defaults
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.reload.diff import diff_options
+from natsfleet.shared.config.schema.top_level import build_options
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.config_files import FILE
 from tests.kit.growth import Meter, assert_linear

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from services.shared.engine.handover import Admission, ConnectOptions
-from services.shared.engine.native import Imports
-from services.shared.engine.rule_specs import ServiceImportSpec
+from natsfleet.shared.engine.handover import Admission, ConnectOptions
+from natsfleet.shared.engine.native import Imports
+from natsfleet.shared.engine.rule_specs import ServiceImportSpec
 from tests.kit.config_files import options
 from tests.kit.eventually import eventually_blocking
 from tests.kit.growth import Meter, assert_linear

@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from services.router.auth.jwt_validation import validate_user_jwt
-from services.router.lifecycle.live_config import LiveConfig
-from services.shared.config.jwt.active_accounts import parse_account_jwt, summarize_account
-from services.shared.config.jwt.loaded_accounts import LoadedAccounts
-from services.shared.engine.rules import compile_permissions
+from natsfleet.router.auth.jwt_validation import validate_user_jwt
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.shared.config.jwt.active_accounts import parse_account_jwt, summarize_account
+from natsfleet.shared.config.jwt.loaded_accounts import LoadedAccounts
+from natsfleet.shared.engine.rules import compile_permissions
 from tests.kit.config_files import options
 from tests.kit.growth import Meter, assert_linear
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt

@@ -8,18 +8,18 @@ from typing import Final
 
 import pytest
 
-from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.backup.adaptation import adapt_consumers
-from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.meta.placement import Candidate, select_peers
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import ConsumerConfig, ExternalStream, Placement, StreamConfig, StreamSource
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.source_cycles import has_cycle
-from services.jetstream_node.streams.source_validation import check_sources
-from services.jetstream_node.streams.subject_index import SubjectIndex
-from services.shared.system.requests import RequestOptions
-from services.shared.system.server_info import ServerInfo
+from natsfleet.jetstream_node.api.handlers.read_scope import ReadScope
+from natsfleet.jetstream_node.backup.adaptation import adapt_consumers
+from natsfleet.jetstream_node.consumers.index import ConsumerIndex
+from natsfleet.jetstream_node.meta.placement import Candidate, select_peers
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, ExternalStream, Placement, StreamConfig, StreamSource
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.source_cycles import has_cycle
+from natsfleet.jetstream_node.streams.source_validation import check_sources
+from natsfleet.jetstream_node.streams.subject_index import SubjectIndex
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.system.server_info import ServerInfo
 from tests.kit.growth import Meter, assert_linear
 
 SIZE: Final = 200

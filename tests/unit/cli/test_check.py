@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from services.cli.server import Invocation, run_server
+from natsfleet.cli.server import Invocation, run_server
 from tests.kit.servers import Server, ServerKind
 
 SERVER = Invocation(program="nats-server", argv=["nats-server"], environ={})

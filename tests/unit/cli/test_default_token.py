@@ -2,12 +2,12 @@
 
 import pytest
 
-from services.cli.default_token import require_token
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.authorization import AuthorizationOptions
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
-from services.shared.config.options.node import Options
+from natsfleet.cli.default_token import require_token
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.authorization import AuthorizationOptions
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.listeners import MqttOptions, WebsocketOptions
+from natsfleet.shared.config.options.node import Options
 
 
 @pytest.mark.parametrize(("http_host", "requires_login"), [("", True), ("127.0.0.1", False)])

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.cli.flags import FLAGS, CheckConfig, PrintAndExit, Run, SendSignal, parse_command_line
-from services.cli.usage import USAGE, build_tls_help
-from services.shared.config.flags.overrides import FlagOverrides
+from natsfleet.cli.flags import FLAGS, CheckConfig, PrintAndExit, Run, SendSignal, parse_command_line
+from natsfleet.cli.usage import USAGE, build_tls_help
+from natsfleet.shared.config.flags.overrides import FlagOverrides
 
 
 def _run(line: str) -> FlagOverrides:

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from services.cli.prefork import will_start_node
+from natsfleet.cli.prefork import will_start_node
 
 ROOT = os.getcwd()
 
@@ -28,17 +28,17 @@ def test_preload_imports_only_shared_modules() -> None:
     program = (
         "import sys\n"
         "from importlib import import_module\n"
-        "from services.cli.prefork import PRELOADED_MODULES\n"
+        "from natsfleet.cli.prefork import PRELOADED_MODULES\n"
         "for module in PRELOADED_MODULES: import_module(module)\n"
         "print([name for name in sys.modules if name.startswith(('trio', 'asyncio', 'nacl', 'dataclasses',\n"
-        "    'services.router', 'services.monitor', 'services.supervisor', 'services.shared.engine'))])"
+        "    'natsfleet.router', 'natsfleet.monitor', 'natsfleet.supervisor', 'natsfleet.shared.engine'))])"
     )
     result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
     assert result.stdout == "[]\n"
 
 
 def test_main_defers_heavy_imports() -> None:
-    program = "import sys, services.cli.main; print({'typing', 're', 'enum'} & set(sys.modules))"
+    program = "import sys, natsfleet.cli.main; print({'typing', 're', 'enum'} & set(sys.modules))"
     command = [sys.executable, "-IS", "-c", f"import sys; sys.path[:0] = [{ROOT!r}]; {program}"]
     result = subprocess.run(command, capture_output=True, text=True, check=True)
     assert result.stdout == "set()\n"

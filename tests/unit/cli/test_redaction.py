@@ -1,6 +1,6 @@
 """Tests for redacting secrets from command-line arguments."""
 
-from services.cli.redaction import redact_arguments, redact_tool_arguments
+from natsfleet.cli.redaction import redact_arguments, redact_tool_arguments
 
 
 def test_secret_flags_are_redacted() -> None:

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from services.cli.server import Invocation, make_config_reloader, run_server
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.options.node import Options
-from services.supervisor.node.plan import options_for_up
-from services.supervisor.reload.result import ReloadError
+from natsfleet.cli.server import Invocation, make_config_reloader, run_server
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.options.node import Options
+from natsfleet.supervisor.node.plan import options_for_up
+from natsfleet.supervisor.reload.result import ReloadError
 
 SERVER = Invocation(program="nats-server", argv=(), environ={})
 UP = Invocation(program="natsfleet", argv=(), environ={}, adjust=options_for_up)
@@ -80,9 +80,9 @@ def test_version_imports_neither_engine_nor_supervisor(tmp_path: Path) -> None:
     import sys
 
     program = (
-        "import sys; from services.cli.main import main; code = main(['server', '-v'])\n"
-        "heavy = [n for n in sys.modules if n.startswith(('trio', 'nacl', 'services.shared.engine', 'services.router'))]\n"
-        "print(code, heavy, 'services.supervisor.app' in sys.modules)"
+        "import sys; from natsfleet.cli.main import main; code = main(['server', '-v'])\n"
+        "heavy = [n for n in sys.modules if n.startswith(('trio', 'nacl', 'natsfleet.shared.engine', 'natsfleet.router'))]\n"
+        "print(code, heavy, 'natsfleet.supervisor.app' in sys.modules)"
     )
     result = subprocess.run(
         [sys.executable, "-c", program], cwd=os.getcwd(), capture_output=True, text=True, timeout=20, check=True

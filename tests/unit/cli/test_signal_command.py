@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from services.cli.signal_command import SignalCommandError, SignalRequest, parse_request, resolve_targets, send_signal
+from natsfleet.cli.signal_command import SignalCommandError, SignalRequest, parse_request, resolve_targets, send_signal
 
 
 def test_parse_command_with_optional_target() -> None:

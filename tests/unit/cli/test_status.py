@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from services.cli import status as status_command
-from services.cli.status import describe_node
-from services.shared.process.readiness import ReadinessRecord
+from natsfleet.cli import status as status_command
+from natsfleet.cli.status import describe_node
+from natsfleet.shared.process.readiness import ReadinessRecord
 
 SINCE = "2026-01-01T00:00:00Z"
 NODE = ReadinessRecord(role="supervisor", pid=1, ports={"nats": 4222}, since=SINCE, roles=("router", "monitor"))

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.identity.nkeys import KeyKind, generate, public_key
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.identity.nkeys import KeyKind, generate, public_key
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.servers import find_nats_server, server_environment
 
@@ -59,17 +59,17 @@ def test_example_configs_exist() -> None:
 
 @pytest.mark.parametrize("config", CONFIGS, ids=lambda path: path.stem)
 def test_example_is_valid(config: Path, authority: CertificateAuthority) -> None:
-    result = check([sys.executable, "-m", "services.cli.main", "server"], config, authority)
+    result = check([sys.executable, "-m", "natsfleet.cli.main", "server"], config, authority)
     assert result.returncode == 0, result.stderr
     assert len(result.stderr.splitlines()) == 1, "only the verdict is printed"
 
 
 def test_cluster_and_site_files_replace_no_setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     init = ["init", str(tmp_path), "--routes", "n1:6222", "--leafnodes", "n1:7422", "--operator"]
-    subprocess.run([sys.executable, "-m", "services.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
+    subprocess.run([sys.executable, "-m", "natsfleet.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
     plain = tmp_path / "plain"
     init = ["init", str(plain), *init[2:-1]]
-    subprocess.run([sys.executable, "-m", "services.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
+    subprocess.run([sys.executable, "-m", "natsfleet.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
     generated = [path.name for path in tmp_path.rglob("*")]
     assert not [name for name in generated if re.search("edge|leafnode", name)], "no credential for sites"
     for source in [

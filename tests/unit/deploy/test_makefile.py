@@ -22,7 +22,7 @@ def clone(tmp_path):
     folder = tmp_path / "my clone"
     (folder / ".ci").mkdir(parents=True)
     scripts = [f".ci/{name}" for name in ("stages", "run_steps.py", "faults.toml", "oracle.toml")]
-    for name in ("Makefile", "requirements.lock", "services", "engine", *scripts):
+    for name in ("Makefile", "requirements.lock", "services", "natsfleet", "engine", *scripts):
         (folder / name).symlink_to(REPOSITORY / name)
     return folder
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from services.cli.main import TOOLS
-from services.shared.config.options.node import FleetOptions
-from services.shared.config.schema.unsupported import UNSUPPORTED
+from natsfleet.cli.main import TOOLS
+from natsfleet.shared.config.options.node import FleetOptions
+from natsfleet.shared.config.schema.unsupported import UNSUPPORTED
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = sorted([*ROOT.glob("*.md"), ROOT / "tests" / "README.md", *(ROOT / "docs").rglob("*.md")])
@@ -20,7 +20,7 @@ FLAG = re.compile(r"--\w+(?:-\w+)*")
 
 
 def read_help(*subcommand: str) -> str:
-    command = [sys.executable, "-m", "services.cli.main", *subcommand, "--help"]
+    command = [sys.executable, "-m", "natsfleet.cli.main", *subcommand, "--help"]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.jetstream_node.resources import divide_memory
-from services.shared.config.options.node import FleetOptions, Options
+from natsfleet.jetstream_node.resources import divide_memory
+from natsfleet.shared.config.options.node import FleetOptions, Options
 
 MIB = 1 << 20
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.resolver.activation import AccountActivator
-from services.shared.config.options.node import Options
-from services.shared.process.control import ApplyJwts, ReloadOutcome
+from natsfleet.resolver.activation import AccountActivator
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import ApplyJwts, ReloadOutcome
 
 
 async def test_updates_during_an_activation_share_the_next_one() -> None:

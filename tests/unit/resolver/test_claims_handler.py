@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from services.resolver import claims_handler
-from services.resolver.claims_handler import ClaimsHandler
-from services.resolver.store import ClaimsStore
-from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
+from natsfleet.resolver import claims_handler
+from natsfleet.resolver.claims_handler import ClaimsHandler
+from natsfleet.resolver.store import ClaimsStore
+from natsfleet.shared.config.options.operators import OperatorOptions, ResolverDirectory
 from tests.kit.config_files import options
 from tests.kit.jwts import Issuer, account_jwt, operator_jwt
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from services.resolver.store import ClaimsStore, StoreFullError
-from services.shared.config.options.operators import ResolverDirectory
+from natsfleet.resolver.store import ClaimsStore, StoreFullError
+from natsfleet.shared.config.options.operators import ResolverDirectory
 from tests.kit.jwts import Issuer
 
 ONE, TWO, THREE = (Issuer("account").public for _ in range(3))

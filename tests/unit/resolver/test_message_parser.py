@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.resolver.parser import MessageParser
-from services.shared.wire.client_protocol import Message
+from natsfleet.resolver.parser import MessageParser
+from natsfleet.shared.wire.client_protocol import Message
 
 HEADERS, NO_RESPONDERS = b"NATS/1.0\r\n\r\n", b"NATS/1.0 503\r\n\r\n"
 SENT = [

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 ROOT = Path(__file__).resolve().parents[3]
 COMMANDS = "services/shared/engine/commands.py"
@@ -26,6 +26,7 @@ def copy_sources(target, *, with_engine=False):
     for folder in ("spec", "engine", "services", "deploy/helm", "docs"):
         shutil.copytree(ROOT / folder, target / folder, ignore=shutil.ignore_patterns("target", "*.so", "corpus"))
     shutil.copy(ROOT / "pyproject.toml", target)
+    (target / "natsfleet").symlink_to("services")
     for library in (ROOT / "services").rglob("*.so") if with_engine else ():
         (target / library.relative_to(ROOT)).symlink_to(library)
 

@@ -1,6 +1,6 @@
 """Tests for the ports file."""
 
-from services.supervisor.status_files import build_listener_urls, encode_ports_file, ports_file_name
+from natsfleet.supervisor.status_files import build_listener_urls, encode_ports_file, ports_file_name
 
 
 def test_wildcard_expands_to_all_addresses() -> None:

@@ -3,8 +3,8 @@
 import subprocess
 import sys
 
-from services.supervisor.app import list_shared_modules
-from services.supervisor.node.roles import ROLES
+from natsfleet.supervisor.app import list_shared_modules
+from natsfleet.supervisor.node.roles import ROLES
 
 BY_NAME = {role.name: role for role in ROLES}
 
@@ -20,10 +20,10 @@ def test_router_and_jetstream_share_trio():
 def test_preloading_starts_no_thread_and_loads_no_engine():
     program = (
         "import os, sys\n"
-        "from services.supervisor.node.roles import ROLES\n"
-        "from services.supervisor.app import list_shared_modules, preload\n"
+        "from natsfleet.supervisor.node.roles import ROLES\n"
+        "from natsfleet.supervisor.app import list_shared_modules, preload\n"
         "preload(list_shared_modules(ROLES))\n"
-        "print(len(os.listdir('/proc/self/task')), 'trio' in sys.modules, 'services.shared.engine' in sys.modules)"
+        "print(len(os.listdir('/proc/self/task')), 'trio' in sys.modules, 'natsfleet.shared.engine' in sys.modules)"
     )
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert result.stdout == "1 True False\n"

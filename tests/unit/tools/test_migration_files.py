@@ -4,7 +4,7 @@ import tempfile
 from pathlib import Path
 from unittest.mock import Mock
 
-from services.tools.migrate import download
+from natsfleet.tools.migrate import download
 
 
 async def test_downloaded_stream_is_not_on_the_disk_in_plaintext(tmp_path, monkeypatch):

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from services.shared.client.errors import CommandError
-from services.shared.system.removal import Removal, RemovalStatus
-from services.tools import removal
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.system.removal import Removal, RemovalStatus
+from natsfleet.tools import removal
 
 
 @pytest.mark.parametrize("step_s", [25, 35])

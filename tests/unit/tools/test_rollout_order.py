@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.system.site_settings import (
+from natsfleet.shared.system.site_settings import (
     ALL_SITES,
     Layer,
     Progress,
@@ -11,8 +11,8 @@ from services.shared.system.site_settings import (
     ServerReport,
     ServerView,
 )
-from services.shared.wire.site_settings import SettingsState
-from services.tools.edge.rollout_order import choose_batch, judge_released
+from natsfleet.shared.wire.site_settings import SettingsState
+from natsfleet.tools.edge.rollout_order import choose_batch, judge_released
 
 
 def build_rollout(*released: ServerName) -> Rollout:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from services.shared.config.pem import parse_certificates
-from services.shared.system.enrolment import SiteRecord, SiteServer
-from services.shared.system.site_settings import ServerName, ServerReport, ServerView, identify_device
-from services.shared.wire.site_settings import SettingsState, list_fingerprints
-from services.tools.edge.overview import join_sites
-from services.tools.edge.trust import assess_trust
+from natsfleet.shared.config.pem import parse_certificates
+from natsfleet.shared.system.enrolment import SiteRecord, SiteServer
+from natsfleet.shared.system.site_settings import ServerName, ServerReport, ServerView, identify_device
+from natsfleet.shared.wire.site_settings import SettingsState, list_fingerprints
+from natsfleet.tools.edge.overview import join_sites
+from natsfleet.tools.edge.trust import assess_trust
 from tests.kit.certificates import CertificateAuthority
 
 PLANT = SiteRecord(name="plant", added_s=1, joined_s=1, servers=(SiteServer("a"), SiteServer("b")))

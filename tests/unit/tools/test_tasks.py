@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 import trio
 
-from services.shared.client.errors import CommandError
-from services.tools import command, tasks
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.tools import command, tasks
 
 
 @pytest.fixture

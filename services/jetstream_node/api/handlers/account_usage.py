@@ -8,12 +8,12 @@ from typing import TypeAlias
 
 from msgspec import Raw, Struct
 
-from services.jetstream_node.rpc.messages import LedTotals, Usage
-from services.jetstream_node.schema.config import API_LEVEL
-from services.jetstream_node.streams.registry import CHECKSUM_MASK, Account
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.system.jetstream_status import ApiStats
-from services.shared.wire.json_text import encode_json, merge_objects
+from natsfleet.jetstream_node.rpc.messages import LedTotals, Usage
+from natsfleet.jetstream_node.schema.config import API_LEVEL
+from natsfleet.jetstream_node.streams.registry import CHECKSUM_MASK, Account
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.system.jetstream_status import ApiStats
+from natsfleet.shared.wire.json_text import encode_json, merge_objects
 
 
 class AccountLimitsInfo(Struct, frozen=True, kw_only=True):

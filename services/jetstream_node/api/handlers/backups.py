@@ -8,53 +8,53 @@ from typing import IO
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
-from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.api.handlers.request import Request, parse_client
-from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
-from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
-from services.jetstream_node.backup.captures import Capture, take_capture
-from services.jetstream_node.backup.consumers import (
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
+from natsfleet.jetstream_node.api.handlers.read_scope import ReadScope
+from natsfleet.jetstream_node.api.handlers.request import Request, parse_client
+from natsfleet.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
+from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
+from natsfleet.jetstream_node.backup.captures import Capture, take_capture
+from natsfleet.jetstream_node.backup.consumers import (
     HistoryStep,
     LettersStep,
     SupplementsStep,
     decode_configs,
     plan_restore,
 )
-from services.jetstream_node.backup.letters import check_letters
-from services.jetstream_node.backup.transfer import BackupTransfers, describe_state
-from services.jetstream_node.meta.entries import RecordBackup
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams import validation
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.subjects import is_reserved_destination, is_too_long
-from services.shared.backup.archive import HISTORY_FORMAT_MIN, read_entry
-from services.shared.backup.letters import (
+from natsfleet.jetstream_node.backup.letters import check_letters
+from natsfleet.jetstream_node.backup.transfer import BackupTransfers, describe_state
+from natsfleet.jetstream_node.meta.entries import RecordBackup
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams import validation
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.subjects import is_reserved_destination, is_too_long
+from natsfleet.shared.backup.archive import HISTORY_FORMAT_MIN, read_entry
+from natsfleet.shared.backup.letters import (
     LETTERS_FORMAT_MIN,
     SUPPLEMENTS_FORMAT_MIN,
     WITHOUT_LETTERS,
     split_letters,
     split_supplements,
 )
-from services.shared.backup.requests import BackupAccounts
-from services.shared.engine.queries import LetterBackup
-from services.shared.process.batches import for_each_batch
-from services.shared.subjects.tokens import has_wildcard, is_valid_subject
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.lines import is_line_text
-from services.shared.wire.times import SECOND_NS
+from natsfleet.shared.backup.requests import BackupAccounts
+from natsfleet.shared.engine.queries import LetterBackup
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.subjects.tokens import has_wildcard, is_valid_subject
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.lines import is_line_text
+from natsfleet.shared.wire.times import SECOND_NS
 
 
 class BackupHandlers:

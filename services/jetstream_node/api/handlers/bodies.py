@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.config import ConsumerConfig, Placement, StreamConfig
-from services.shared.engine import commands, queries
-from services.shared.wire.go_json.fields import Time, Uint64
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, Placement, StreamConfig
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.wire.go_json.fields import Time, Uint64
 
 
 class StreamConfigRequest(StreamConfig, frozen=True):

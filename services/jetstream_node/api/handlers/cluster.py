@@ -6,26 +6,26 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.responses import Initiated, Success
-from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.api.meta_leader.moves import StreamMover
-from services.jetstream_node.api.meta_leader.node_removal import NodeRemover
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.roster import peer_id
-from services.jetstream_node.cluster.stepdown import choose_transferee
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.schema.config import Placement
-from services.jetstream_node.schema.decoding import decode, decode_optional
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.streams.registry import Registry
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.operations import META
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.handlers.responses import Initiated, Success
+from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover
+from natsfleet.jetstream_node.api.meta_leader.node_removal import NodeRemover
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.roster import peer_id
+from natsfleet.jetstream_node.cluster.stepdown import choose_transferee
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.jetstream_node.schema.config import Placement
+from natsfleet.jetstream_node.schema.decoding import decode, decode_optional
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.schema.info import StreamInfo
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 T = TypeVar("T", bodies.RemovePeer, bodies.RemoveServer)
 

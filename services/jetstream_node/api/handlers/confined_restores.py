@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import TARGET_KEY
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import TARGET_KEY
 
 _INBOX_PREFIX: Final = "_INBOX"
 _FORBIDDEN: Final = 403

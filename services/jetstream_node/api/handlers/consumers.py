@@ -9,39 +9,46 @@ import trio
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.metadata_check import MetadataCheck, UnknownTargetError
-from services.jetstream_node.api.handlers.request import Payload, Request, WithHeaders
-from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
-from services.jetstream_node.consumers import sourcing, validation
-from services.jetstream_node.consumers.confinement import is_confined, set_confined
-from services.jetstream_node.consumers.defaults import has_default_lifetime
-from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.config import ConsumerConfig, count_consumer_replicas, with_api_level
-from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
-from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.schema.info import ConsumerInfo
-from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.proposal import Proposal
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams import advisories
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.subjects import is_reserved_destination
-from services.jetstream_node.transport.interest import InterestWatches
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.engine import commands, queries
-from services.shared.engine.commands import PauseResult
-from services.shared.engine.operations import CheckLease
-from services.shared.engine.queries import ConsumerView
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
-from services.shared.wire.times import ZERO_TIME
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.metadata_check import MetadataCheck, UnknownTargetError
+from natsfleet.jetstream_node.api.handlers.request import Payload, Request, WithHeaders
+from natsfleet.jetstream_node.api.handlers.responses import (
+    LIST_PAGE,
+    NAMES_PAGE,
+    ConsumerPage,
+    Empty,
+    Success,
+    paginate,
+)
+from natsfleet.jetstream_node.consumers import sourcing, validation
+from natsfleet.jetstream_node.consumers.confinement import is_confined, set_confined
+from natsfleet.jetstream_node.consumers.defaults import has_default_lifetime
+from natsfleet.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, count_consumer_replicas, with_api_level
+from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
+from natsfleet.jetstream_node.schema.info import ConsumerInfo
+from natsfleet.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.proposal import Proposal
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams import advisories
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.subjects import is_reserved_destination
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.engine.commands import PauseResult
+from natsfleet.shared.engine.operations import CheckLease
+from natsfleet.shared.engine.queries import ConsumerView
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import ZERO_TIME
 
 ACTIONS: Final = ("", "create", "update")
 

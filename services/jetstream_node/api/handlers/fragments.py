@@ -7,10 +7,10 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.backup.requests import Fragment
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.backup.requests import Fragment
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 T = TypeVar("T")
 

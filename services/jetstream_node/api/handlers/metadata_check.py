@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.consumers.metadata import check_order_key, check_target, invalid_setting, parse_target
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.streams.guarantees import parse_interval_ns
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
+from natsfleet.jetstream_node.consumers.metadata import check_order_key, check_target, invalid_setting, parse_target
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.streams.guarantees import parse_interval_ns
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
 
 TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""

@@ -11,9 +11,9 @@ from typing import NoReturn
 from msgspec import UNSET
 from msgspec.structs import astuple
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.responses import (
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.handlers.responses import (
     LIST_PAGE,
     NAMES_PAGE,
     ConsumerPage,
@@ -21,14 +21,14 @@ from services.jetstream_node.api.handlers.responses import (
     Success,
     paginate,
 )
-from services.jetstream_node.consumers.records import is_recorded
-from services.jetstream_node.meta.entries import ConsumerRecord, DeleteConsumer
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.decoding import decode_optional, is_empty
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.consumers.records import is_recorded
+from natsfleet.jetstream_node.meta.entries import ConsumerRecord, DeleteConsumer
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.decoding import decode_optional, is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 
 class OfflineConsumerHandlers:

@@ -14,17 +14,17 @@ from typing import Final
 
 from msgspec import Raw, Struct
 
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamSource
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.sources import list_sources
-from services.jetstream_node.streams.subject_index import find_overlaps
-from services.shared.process.batches import for_each_batch
-from services.shared.subjects.tokens import covers, overlap
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import TARGET_KEY
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamSource
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.sources import list_sources
+from natsfleet.jetstream_node.streams.subject_index import find_overlaps
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.subjects.tokens import covers, overlap
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import TARGET_KEY
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 _HEADER: Final = b"\r\nNatsfleet-Reader: "
 _UNKNOWN: Final = "?"

@@ -9,18 +9,18 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.meta_leader.room import NodeSpace, Room, insufficient_room
-from services.jetstream_node.api.meta_leader.staging_rules import StagingRules, check_conflicts, list_overlapping
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Account, Registry, Stream, StreamTotals
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.backup.plans import NodeShare, Staging, StreamPlan
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.meta_leader.room import NodeSpace, Room, insufficient_room
+from natsfleet.jetstream_node.api.meta_leader.staging_rules import StagingRules, check_conflicts, list_overlapping
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream, StreamTotals
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.backup.plans import NodeShare, Staging, StreamPlan
 
 _FIRST_UNUSED_GROUP: Final = 1 << 32
 

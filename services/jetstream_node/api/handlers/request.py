@@ -11,14 +11,14 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.proposal import Proposal
-from services.jetstream_node.streams.advisories import ClientInfo
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import rfc3339
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
+from natsfleet.jetstream_node.api.handlers.read_scope import ReadScope
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.proposal import Proposal
+from natsfleet.jetstream_node.streams.advisories import ClientInfo
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import rfc3339
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
 
 _NAME: Final = b"nats-request-info"
 _CONFINED: Final = b"\r\nNatsfleet-Confined: "

@@ -7,18 +7,18 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.responses import Rescued
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.meta_group import RESCUE_NS
-from services.jetstream_node.schema.decoding import decode
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.advisories import Advisory, meta_rescue
-from services.shared.engine.operations import META, GroupStatus, Rescue
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.handlers.responses import Rescued
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.meta_group import RESCUE_NS
+from natsfleet.jetstream_node.schema.decoding import decode
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.advisories import Advisory, meta_rescue
+from natsfleet.shared.engine.operations import META, GroupStatus, Rescue
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 
 class RescueHandler:

@@ -7,11 +7,11 @@ from typing import Final, TypeVar
 
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.info import ConsumerInfo, StreamInfo
-from services.shared.engine.queries import StoredMessage, StreamState
-from services.shared.wire.jetstream_values import ErrorInfo
-from services.shared.wire.json_text import encode_json, merge_objects
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.schema.info import ConsumerInfo, StreamInfo
+from natsfleet.shared.engine.queries import StoredMessage, StreamState
+from natsfleet.shared.wire.jetstream_values import ErrorInfo
+from natsfleet.shared.wire.json_text import encode_json, merge_objects
 
 T = TypeVar("T")
 

@@ -10,20 +10,20 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
-from services.jetstream_node.api.meta_leader.staging_rules import StagingRules
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta.state_machine import AssignmentChange
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.staging import build_replacement_config, remove_marker
-from services.shared.backup.plans import STAGING_HEADER, Activation, Staging
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.staging_rules import StagingRules
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.staging import build_replacement_config, remove_marker
+from natsfleet.shared.backup.plans import STAGING_HEADER, Activation, Staging
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _HEADER: Final = re.compile(rb"(?m)^%b:([^\r\n]*)" % STAGING_HEADER)
 

@@ -13,19 +13,19 @@ from typing import Final, NamedTuple
 import msgspec
 import trio
 
-from services.jetstream_node.api.handlers.request import Binary, Request
-from services.jetstream_node.backup.captures import Capture, confirm_leadership, take_capture
-from services.jetstream_node.backup.consumers import add_saved_consumers
-from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Stream
-from services.shared.backup.reader import BATCH_BYTES
-from services.shared.backup.requests import ExportRequest, Piece
-from services.shared.engine import queries
-from services.shared.engine.operations import Archive, ReleaseCapture
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.jetstream_node.api.handlers.request import Binary, Request
+from natsfleet.jetstream_node.backup.captures import Capture, confirm_leadership, take_capture
+from natsfleet.jetstream_node.backup.consumers import add_saved_consumers
+from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.shared.backup.reader import BATCH_BYTES
+from natsfleet.shared.backup.requests import ExportRequest, Piece
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.operations import Archive, ReleaseCapture
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 SEQUENCES_PER_PAGE: Final = 1 << 17
 CHECKSUM_READ_BYTES: Final = 256 << 10

@@ -7,27 +7,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
-from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.responses import Empty
-from services.jetstream_node.backup.adaptation import fit_replicas
-from services.jetstream_node.backup.consumers import build_position_step
-from services.jetstream_node.backup.letters import check_letters
-from services.jetstream_node.backup.loader import check_batch_size, load_batch
-from services.jetstream_node.consumers.validation import normalize_restored
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.backup.requests import ImportBatch
-from services.shared.engine import queries
-from services.shared.engine.commands import EndBatch, LoadResult, Purge, SequenceRange, SourcePosition
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
+from natsfleet.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.handlers.responses import Empty
+from natsfleet.jetstream_node.backup.adaptation import fit_replicas
+from natsfleet.jetstream_node.backup.consumers import build_position_step
+from natsfleet.jetstream_node.backup.letters import check_letters
+from natsfleet.jetstream_node.backup.loader import check_batch_size, load_batch
+from natsfleet.jetstream_node.consumers.validation import normalize_restored
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.decoding import decode
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.backup.requests import ImportBatch
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.commands import EndBatch, LoadResult, Purge, SequenceRange, SourcePosition
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
 
 
 class ImportHandler:

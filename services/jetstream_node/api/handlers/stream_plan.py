@@ -8,28 +8,28 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.confined_restores import check_restored_consumer
-from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
-from services.jetstream_node.api.handlers.rehearsal import Rehearsal
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.responses import Empty
-from services.jetstream_node.api.meta_leader.room import NodeSpace
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.consumers.validation import normalize_restored
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.rpc.messages import GetUsage
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.schema.decoding import decode
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Registry
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.staging import add_marker
-from services.shared.backup.plans import PLAN_BYTES_MAX, Plan, PlannedConsumer, PlanRequest, StreamPlan
-from services.shared.process.batches import for_each_batch
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.api.handlers.confined_restores import check_restored_consumer
+from natsfleet.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
+from natsfleet.jetstream_node.api.handlers.rehearsal import Rehearsal
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.handlers.responses import Empty
+from natsfleet.jetstream_node.api.meta_leader.room import NodeSpace
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.consumers.validation import normalize_restored
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.rpc.messages import GetUsage
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.schema.decoding import decode
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.staging import add_marker
+from natsfleet.shared.backup.plans import PLAN_BYTES_MAX, Plan, PlannedConsumer, PlanRequest, StreamPlan
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
 
 MEASUREMENT_NS: Final = 10_000_000_000
 """How long the plans of further accounts use the sizes that were measured for the first."""

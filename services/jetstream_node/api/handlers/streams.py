@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple, replace
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.account_usage import AccountUsage, prepare_account_info
-from services.jetstream_node.api.handlers.request import BatchHandler, Request, SyncHandler
-from services.jetstream_node.api.handlers.responses import (
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.account_usage import AccountUsage, prepare_account_info
+from natsfleet.jetstream_node.api.handlers.request import BatchHandler, Request, SyncHandler
+from natsfleet.jetstream_node.api.handlers.responses import (
     LIST_PAGE,
     NAMES_PAGE,
     FoundMessage,
@@ -20,30 +20,30 @@ from services.jetstream_node.api.handlers.responses import (
     Success,
     paginate,
 )
-from services.jetstream_node.api.handlers.staged_streams import StagedStreams, parse_activation
-from services.jetstream_node.api.handlers.usage_collector import UsageCollector
-from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
-from services.jetstream_node.api.meta_leader.assignment_lock import Mode
-from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
-from services.jetstream_node.api.meta_leader.moves import StreamMover, changes_peers
-from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import ELECTION_RETRY_DELAYS_S, PeerRpc
-from services.jetstream_node.schema.config import StreamConfig, StreamConsumerLimits
-from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams import validation
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.sources import list_sources
-from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine import queries
-from services.shared.engine.operations import ConfirmLeadership, GroupStatus
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.handlers.staged_streams import StagedStreams, parse_activation
+from natsfleet.jetstream_node.api.handlers.usage_collector import UsageCollector
+from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
+from natsfleet.jetstream_node.api.meta_leader.assignment_lock import Mode
+from natsfleet.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover, changes_peers
+from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.rpc.peer_rpc import ELECTION_RETRY_DELAYS_S, PeerRpc
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamConsumerLimits
+from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.schema.info import StreamInfo
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams import validation
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.guarantees import refuse_new_sync_interval
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.sources import list_sources
+from natsfleet.jetstream_node.streams.staging import is_staged
+from natsfleet.shared.engine import queries
+from natsfleet.shared.engine.operations import ConfirmLeadership, GroupStatus
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 NAMED_MISSING_MAX: Final = 10
 """The error of an incomplete listing names this many streams."""

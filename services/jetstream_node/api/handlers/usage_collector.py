@@ -7,11 +7,11 @@ from collections import defaultdict
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.account_usage import AccountUsage, sum_led_totals, sum_streams
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.api.handlers.account_usage import AccountUsage, sum_led_totals, sum_streams
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account
 
 
 class _Rounds(Struct, eq=False):

@@ -12,21 +12,21 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner, check_not_purging
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.entries import BeginPurge, CompletePurge
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.streams.registry import Account
-from services.shared.engine.operations import META
-from services.shared.process.batches import for_each_batch
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.plurals import counted
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner, check_not_purging
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.entries import BeginPurge, CompletePurge
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote
 
 WAIT_S: Final = 3.0
 """How long a request waits for a recorded purge. Clients give up after 5 s by default."""

@@ -12,29 +12,29 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
-from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import REMOVAL_TIMEOUT_S, PeerRpc
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError, unavailable
-from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.streams import advisories
-from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.jetstream_node.streams.source_validation import check_origins
-from services.jetstream_node.streams.sources import list_sources
-from services.shared.config.units import SECOND
-from services.shared.engine.operations import META
-from services.shared.system.causes import BEING_PURGED
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.plurals import counted
-from services.shared.wire.stored_formats import CUTOFFS_FORMAT
+from natsfleet.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker, epoch
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.rpc.peer_rpc import REMOVAL_TIMEOUT_S, PeerRpc
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
+from natsfleet.jetstream_node.schema.info import StreamInfo
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.streams import advisories
+from natsfleet.jetstream_node.streams.advisories import Advisory
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.jetstream_node.streams.source_validation import check_origins
+from natsfleet.jetstream_node.streams.sources import list_sources
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.system.causes import BEING_PURGED
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.stored_formats import CUTOFFS_FORMAT
 
 BEGIN_SWAP_S: Final = 2.0
 """How long a replacement waits for the live stream to answer its last publishes. Less than `SWAP_S`."""

@@ -7,23 +7,23 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.api.meta_leader.moves import StreamMover
-from services.jetstream_node.cluster.info import ClusterContext, build_meta_info
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.advisories import domain_leader_elected
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.operations import META, GroupStatus
-from services.shared.process.ticks import wait_for_tick
-from services.shared.system.jetstream_status import ApiBacklog
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.times import rfc3339
+from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover
+from natsfleet.jetstream_node.cluster.info import ClusterContext, build_meta_info
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.advisories import domain_leader_elected
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.engine.operations import META, GroupStatus
+from natsfleet.shared.process.ticks import wait_for_tick
+from natsfleet.shared.system.jetstream_status import ApiBacklog
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.times import rfc3339
 
 RECONCILE_INTERVAL_S: Final = 1.0
 REVIEW_INTERVAL_S: Final = 30.0

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from services.jetstream_node.meta.placement import has_quorum
-from services.jetstream_node.meta.removal import may_lose_messages
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.meta.placement import has_quorum
+from natsfleet.jetstream_node.meta.removal import may_lose_messages
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
 
 
 async def list_unvouched(assignments: Sequence[StreamAssignment], rpc: PeerRpc) -> list[StreamAssignment]:

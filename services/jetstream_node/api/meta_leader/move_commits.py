@@ -8,14 +8,14 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.rpc.messages import GetUsage, Usage
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.shared.wire.plurals import counted
+from natsfleet.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.rpc.messages import GetUsage, Usage
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.shared.wire.plurals import counted
 
 MOVES_AT_ONCE: Final = 128
 """The moves that share a commit. Other requests get the lock in between."""

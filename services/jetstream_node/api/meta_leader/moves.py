@@ -12,20 +12,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
-from services.jetstream_node.api.meta_leader.last_copies import list_unvouched
-from services.jetstream_node.api.meta_leader.move_commits import MoveCommitter
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta.placement import has_quorum
-from services.jetstream_node.meta.removal import needs_move
-from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Registry, Stream
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.plurals import counted
+from natsfleet.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.last_copies import list_unvouched
+from natsfleet.jetstream_node.api.meta_leader.move_commits import MoveCommitter
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.meta.placement import has_quorum
+from natsfleet.jetstream_node.meta.removal import needs_move
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.plurals import counted
 
 NAMES_MAX: Final = 10
 """The number of streams that an error names."""

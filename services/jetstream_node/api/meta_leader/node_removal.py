@@ -9,32 +9,32 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Sequence
 
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.api.meta_leader.last_copies import list_endangered
-from services.jetstream_node.api.meta_leader.moves import StreamMover
-from services.jetstream_node.cluster.info import ClusterContext, find_move_obstacle
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.removal import (
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.api.meta_leader.last_copies import list_endangered
+from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover
+from natsfleet.jetstream_node.cluster.info import ClusterContext, find_move_obstacle
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.removal import (
     RemovalError,
     check_meta_quorum,
     name_streams,
     select_leaving,
 )
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.advisories import server_removed
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.operations import META, GroupStatus
-from services.shared.system.removal import Removal, RemovalStatus
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.plurals import counted
-from services.shared.wire.times import rfc3339
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.advisories import server_removed
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.engine.operations import META, GroupStatus
+from natsfleet.shared.system.removal import Removal, RemovalStatus
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.times import rfc3339
 
 
 class NodeRemover:

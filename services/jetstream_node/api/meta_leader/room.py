@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account
-from services.shared.backup.plans import NodeShare
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.shared.backup.plans import NodeShare
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 WAL_BYTES_MAX: Final = 256 << 20
 """About this much of a copy can be on a disk twice, in the WAL and in its blocks."""

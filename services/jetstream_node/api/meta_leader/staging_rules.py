@@ -10,22 +10,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.meta.entries import CreateStream
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams import validation
-from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.source_validation import check_no_cycle
-from services.jetstream_node.streams.staging import build_replacement_config, remove_marker
-from services.jetstream_node.streams.subject_index import find_overlaps
-from services.shared.backup.plans import Staging
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
+from natsfleet.jetstream_node.meta.entries import CreateStream
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams import validation
+from natsfleet.jetstream_node.streams.capacity import Capacity
+from natsfleet.jetstream_node.streams.guarantees import refuse_new_sync_interval
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.source_validation import check_no_cycle
+from natsfleet.jetstream_node.streams.staging import build_replacement_config, remove_marker
+from natsfleet.jetstream_node.streams.subject_index import find_overlaps
+from natsfleet.shared.backup.plans import Staging
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
 
 
 def list_overlapping(account: Account, config: StreamConfig) -> list[str]:

@@ -13,17 +13,17 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.request import Request, is_own_request
-from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher
-from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Registry
-from services.shared.backup.requests import ENDPOINT, UNRESOLVED, BackupAccounts
-from services.shared.config.options.node import BackupGrant
-from services.shared.engine.events import Delivery
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.quote import quote
+from natsfleet.jetstream_node.api.handlers.request import Request, is_own_request
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher
+from natsfleet.jetstream_node.api.serving.endpoint_table import ApiEndpoint
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.shared.backup.requests import ENDPOINT, UNRESOLVED, BackupAccounts
+from natsfleet.shared.config.options.node import BackupGrant
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote
 
 BACKUP_TOKENS: Final = ENDPOINT.split(".")
 _FORBIDDEN: Final = 403

@@ -9,7 +9,7 @@ from typing import Final, cast
 
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.request import (
+from natsfleet.jetstream_node.api.handlers.request import (
     AsyncHandler,
     BatchHandler,
     Binary,
@@ -18,18 +18,18 @@ from services.jetstream_node.api.handlers.request import (
     SyncHandler,
     WithHeaders,
 )
-from services.jetstream_node.api.handlers.responses import Failure, IncompletePageError, encode_typed
-from services.jetstream_node.api.serving.addressee import ADDRESSEE_LINE, Addressee
-from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
-from services.jetstream_node.schema.config import API_LEVEL
-from services.jetstream_node.schema.decoding import is_empty
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.proposal import Proposal
-from services.jetstream_node.streams.registry import Account
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import SOLE_REQUEST_TAG, Message
-from services.shared.engine.operations import META
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.handlers.responses import Failure, IncompletePageError, encode_typed
+from natsfleet.jetstream_node.api.serving.addressee import ADDRESSEE_LINE, Addressee
+from natsfleet.jetstream_node.api.serving.endpoint_table import ApiEndpoint
+from natsfleet.jetstream_node.schema.config import API_LEVEL
+from natsfleet.jetstream_node.schema.decoding import is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.proposal import Proposal
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import SOLE_REQUEST_TAG, Message
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 FORWARDS_MAX: Final = 32
 _FORWARDS: Final = re.compile(rb"Natsfleet-Forwards: ([0-9]{1,9})\r\n")

@@ -10,13 +10,13 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.backups import BackupHandlers
-from services.jetstream_node.api.handlers.cluster import ClusterHandlers
-from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
-from services.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
-from services.jetstream_node.api.handlers.request import AsyncHandler, Handler, Proposer
-from services.jetstream_node.api.handlers.rescue import RescueHandler
-from services.jetstream_node.api.handlers.responses import (
+from natsfleet.jetstream_node.api.handlers.backups import BackupHandlers
+from natsfleet.jetstream_node.api.handlers.cluster import ClusterHandlers
+from natsfleet.jetstream_node.api.handlers.consumers import ConsumerHandlers
+from natsfleet.jetstream_node.api.handlers.offline_consumers import OfflineConsumerHandlers
+from natsfleet.jetstream_node.api.handlers.request import AsyncHandler, Handler, Proposer
+from natsfleet.jetstream_node.api.handlers.rescue import RescueHandler
+from natsfleet.jetstream_node.api.handlers.responses import (
     ConsumerPage,
     Empty,
     NotReset,
@@ -25,14 +25,14 @@ from services.jetstream_node.api.handlers.responses import (
     RestoreStarted,
     StreamPage,
 )
-from services.jetstream_node.api.handlers.stream_export import ExportHandler
-from services.jetstream_node.api.handlers.stream_import import ImportHandler
-from services.jetstream_node.api.handlers.stream_plan import PlanHandler
-from services.jetstream_node.api.handlers.streams import StreamHandlers
-from services.shared.config.options.node import BackupGrant
-from services.shared.engine.commands import PauseResult
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import ZERO_TIME
+from natsfleet.jetstream_node.api.handlers.stream_export import ExportHandler
+from natsfleet.jetstream_node.api.handlers.stream_import import ImportHandler
+from natsfleet.jetstream_node.api.handlers.stream_plan import PlanHandler
+from natsfleet.jetstream_node.api.handlers.streams import StreamHandlers
+from natsfleet.shared.config.options.node import BackupGrant
+from natsfleet.shared.engine.commands import PauseResult
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import ZERO_TIME
 
 
 class Handlers(Struct, frozen=True):

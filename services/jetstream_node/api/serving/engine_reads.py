@@ -14,16 +14,16 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec import Struct
 
-from services.jetstream_node.api.serving.dispatcher import ApiCall
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.roster import peer_id
-from services.jetstream_node.meta.state_machine import AssignmentChange
-from services.jetstream_node.schema.info import Alternate
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import META, ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.roster import peer_id
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange
+from natsfleet.jetstream_node.schema.info import Alternate
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import META, ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
 
 _Fields: TypeAlias = dict[str, msgspec.Raw]
 

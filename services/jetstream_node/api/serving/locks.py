@@ -7,10 +7,10 @@ from typing import Final, TypeAlias
 
 import trio
 
-from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.serving.dispatcher import ApiCall
-from services.jetstream_node.schema.decoding import decode
-from services.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall
+from natsfleet.jetstream_node.schema.decoding import decode
+from natsfleet.jetstream_node.schema.errors import ApiError
 
 WHOLE_STREAM: Final = ""
 """The lock scope that covers a stream and all its consumers."""

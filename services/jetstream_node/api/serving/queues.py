@@ -9,9 +9,9 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
-from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.telemetry.log import About, Logger
+from natsfleet.jetstream_node.streams.advisories import Advisory
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.telemetry.log import About, Logger
 
 T = TypeVar("T")
 

@@ -6,10 +6,10 @@ import random
 import time
 from typing import Final
 
-from services.jetstream_node.api.serving.dispatcher import ApiCall, Response
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.messages import Message
-from services.shared.engine.native import AuditEncoder
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall, Response
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.engine.native import AuditEncoder
 
 AUDIT_SUBJECT: Final = b"$JS.EVENT.ADVISORY.API"
 

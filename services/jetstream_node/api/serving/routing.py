@@ -12,15 +12,15 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.jetstream_node.api.serving.dispatcher import ApiCall
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Stream
-from services.shared.engine.operations import META, CheckLease, ConfirmLeadership
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.shared.engine.operations import META, CheckLease, ConfirmLeadership
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 TIMEOUT_S: Final = 4.0
 """Time that a request waits for a leader. Clients time out after 5 s."""

@@ -12,34 +12,34 @@ from typing import Final, cast
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandler, parse_requester_account
-from services.jetstream_node.api.serving.addressee import parse_routing
-from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
-from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher, Response, prepare_batch
-from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint, list_api_filters
-from services.jetstream_node.api.serving.engine_reads import EngineReads
-from services.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes, StreamLock, StreamLocks
-from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
-from services.jetstream_node.api.serving.responses import ResponseSender
-from services.jetstream_node.api.serving.routing import HostsOfflineError, RequestRouter, Route
-from services.jetstream_node.api.serving.terms import TERM_ENDED, RequestTerms
-from services.jetstream_node.meta.signals import GroupSignals
-from services.jetstream_node.replicas.claims import Claims
-from services.jetstream_node.schema.errors import ApiError, as_api_error, unavailable
-from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
-from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.subjects import api_prefixes
-from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import REQUEST_TAG, SOLE_REQUEST_TAG, Subscription
-from services.shared.engine.native import StreamWorker
-from services.shared.engine.operations import META
-from services.shared.subjects.tokens import matches
-from services.shared.system.jetstream_status import ApiBacklog
-from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.handlers.request import BatchHandler, SyncHandler, parse_requester_account
+from natsfleet.jetstream_node.api.serving.addressee import parse_routing
+from natsfleet.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher, Response, prepare_batch
+from natsfleet.jetstream_node.api.serving.endpoint_table import ApiEndpoint, list_api_filters
+from natsfleet.jetstream_node.api.serving.engine_reads import EngineReads
+from natsfleet.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes, StreamLock, StreamLocks
+from natsfleet.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
+from natsfleet.jetstream_node.api.serving.responses import ResponseSender
+from natsfleet.jetstream_node.api.serving.routing import HostsOfflineError, RequestRouter, Route
+from natsfleet.jetstream_node.api.serving.terms import TERM_ENDED, RequestTerms
+from natsfleet.jetstream_node.meta.signals import GroupSignals
+from natsfleet.jetstream_node.replicas.claims import Claims
+from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error, unavailable
+from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
+from natsfleet.jetstream_node.streams.subjects import api_prefixes
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import REQUEST_TAG, SOLE_REQUEST_TAG, Subscription
+from natsfleet.shared.engine.native import StreamWorker
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.subjects.tokens import matches
+from natsfleet.shared.system.jetstream_status import ApiBacklog
+from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 ATTEMPTS_MAX: Final = 5
 """Maximum number of attempts for a request interrupted by a leadership transfer."""

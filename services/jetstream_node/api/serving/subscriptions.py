@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.meta_group import MetaGroup
-from services.jetstream_node.meta.extension import Facts, Intent, Stance, decide, read_intent
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.transport.router_link import RouterLink
-from services.shared.config.options.node import Options
-from services.shared.role_link.info import RouterInfo
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.meta_group import MetaGroup
+from natsfleet.jetstream_node.meta.extension import Facts, Intent, Stance, decide, read_intent
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.transport.router_link import RouterLink
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.role_link.info import RouterInfo
+from natsfleet.shared.telemetry.log import Logger
 
 
 class ApiSubscriptions:

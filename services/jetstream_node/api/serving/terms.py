@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from services.jetstream_node.api.serving.addressee import Addressee
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.schema.errors import ApiError, unavailable
-from services.jetstream_node.storage.worker_client import BEFORE_PROPOSAL, WorkerClient
-from services.shared.engine.operations import ConfirmLeadership
+from natsfleet.jetstream_node.api.serving.addressee import Addressee
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.replicas.transfers import LeaderTransfers
+from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
+from natsfleet.jetstream_node.storage.worker_client import BEFORE_PROPOSAL, WorkerClient
+from natsfleet.shared.engine.operations import ConfirmLeadership
 
 TERM_ENDED: Final = "the leader that the request was sent to has been replaced, so try again"
 

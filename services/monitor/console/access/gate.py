@@ -8,15 +8,15 @@ from typing import Final
 from msgspec import Struct
 from starlette.requests import Request
 
-from services.monitor.console.access.local_link import LocalLink
-from services.monitor.console.access.page_rights import may_see_everything
-from services.monitor.console.access.sessions import Credentials, Session, Sessions
-from services.monitor.console.access.visitors import Visitors
-from services.shared.client.errors import CommandError
-from services.shared.process.role_plan import RolePlan
-from services.shared.role_link.console import Visitor
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.quote import quote
+from natsfleet.monitor.console.access.local_link import LocalLink
+from natsfleet.monitor.console.access.page_rights import may_see_everything
+from natsfleet.monitor.console.access.sessions import Credentials, Session, Sessions
+from natsfleet.monitor.console.access.visitors import Visitors
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.role_link.console import Visitor
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.quote import quote
 
 _LINK_HINT: Final = "On the server's own host, open the link that the server has just written to its log"
 

@@ -7,9 +7,9 @@ import secrets
 import time
 from typing import Final
 
-from services.shared.process.role_plan import MONITORING_LISTENER, RolePlan
-from services.shared.role_link.console import is_loopback
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.process.role_plan import MONITORING_LISTENER, RolePlan
+from natsfleet.shared.role_link.console import is_loopback
+from natsfleet.shared.telemetry.log import Logger
 
 LOOPBACK_VARIABLE: Final = "NATSFLEET_PUBLISHED_ON_LOOPBACK"
 """A variable, because it describes the container's ports."""

@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from services.shared.role_link.console import is_loopback
+from natsfleet.shared.role_link.console import is_loopback
 
 _LISTENING: Final = "0A"
 _UNIX_UNNAMED_FIELDS: Final = 7

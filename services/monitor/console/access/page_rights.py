@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.monitor.console.access.sessions import Session
+from natsfleet.monitor.console.access.sessions import Session
 
 _CONNECTIONS: Final = "$SYS.REQ.ACCOUNT.PING.CONNZ"
 _ALL_CONNECTIONS: Final = "$SYS.REQ.SERVER.PING.CONNZ"

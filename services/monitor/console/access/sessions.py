@@ -14,21 +14,21 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.reports import fetch
-from services.monitor.system.views import Connection, Connz
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, account_names, system_account
-from services.shared.client.client import Access, Client, RequestError
-from services.shared.client.credentials import Login, load_tls, parse_credentials
-from services.shared.client.errors import CommandError
-from services.shared.client.handshake import HandshakeError, ServerInfo, TlsPolicy
-from services.shared.client.settings import ConnectionSettings
-from services.shared.config.options.node import Options
-from services.shared.role_link.console import CONSOLE_ROLE, LINE_BYTES_MAX, Verdict, Visitor
-from services.shared.role_link.dialer import LinkDialer
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.untrusted_json import decode_json
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
+from natsfleet.monitor.system.reports import fetch
+from natsfleet.monitor.system.views import Connection, Connz
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, account_names, system_account
+from natsfleet.shared.client.client import Access, Client, RequestError
+from natsfleet.shared.client.credentials import Login, load_tls, parse_credentials
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.handshake import HandshakeError, ServerInfo, TlsPolicy
+from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.role_link.console import CONSOLE_ROLE, LINE_BYTES_MAX, Verdict, Visitor
+from natsfleet.shared.role_link.dialer import LinkDialer
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.untrusted_json import decode_json
 
 INFO_WAIT_S: Final = 2.0
 INFO_BYTES_MAX: Final = 1 << 16

@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 from starlette.requests import Request
 
-from services.monitor.console.access.gateways import list_gateways
-from services.monitor.console.access.local_link import is_login_offered, is_published_on_loopback
-from services.monitor.console.access.own_process import Endpoint, is_own_process
-from services.shared.net.web_server import TLS_STATE
-from services.shared.process.role_plan import RolePlan
-from services.shared.role_link.console import Visitor, is_in, is_loopback
+from natsfleet.monitor.console.access.gateways import list_gateways
+from natsfleet.monitor.console.access.local_link import is_login_offered, is_published_on_loopback
+from natsfleet.monitor.console.access.own_process import Endpoint, is_own_process
+from natsfleet.shared.net.web_server import TLS_STATE
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.role_link.console import Visitor, is_in, is_loopback
 
 _FORWARDING_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
 _PROXY_TLS: Final = "unknown"

@@ -9,15 +9,15 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from services.monitor.console.login.messages import find_seq_at
-from services.monitor.console.login.requests import Change, Count, Impact, Outcome, check_name, send_once
-from services.monitor.console.settings import parse_settings
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.net.jetstream import ConsumerInfo
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.plurals import counted
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.monitor.console.login.messages import find_seq_at
+from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_name, send_once
+from natsfleet.monitor.console.settings import parse_settings
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.net.jetstream import ConsumerInfo
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 
 class _Info(ConsumerInfo, frozen=True):

@@ -6,14 +6,14 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from services.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, explain
-from services.monitor.console.login.streams import count_messages
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.client.redrive.letters import Selection, get_message
-from services.shared.client.redrive.run import Redrive, Result
-from services.shared.client.redrive.sender import Sender
-from services.shared.wire.plurals import counted
+from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, explain
+from natsfleet.monitor.console.login.streams import count_messages
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.redrive.letters import Selection, get_message
+from natsfleet.shared.client.redrive.run import Redrive, Result
+from natsfleet.shared.client.redrive.sender import Sender
+from natsfleet.shared.wire.plurals import counted
 
 STEP_SEQUENCES: Final = 200
 """One request covers this many, so that it ends before a proxy's timeout."""

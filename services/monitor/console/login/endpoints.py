@@ -10,9 +10,9 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from services.monitor.console.access.gate import Gate
-from services.monitor.console.access.sessions import Credentials, Session
-from services.monitor.console.login import (
+from natsfleet.monitor.console.access.gate import Gate
+from natsfleet.monitor.console.access.sessions import Credentials, Session
+from natsfleet.monitor.console.login import (
     consumers,
     dead_letters,
     keys,
@@ -23,13 +23,13 @@ from services.monitor.console.login import (
     streams,
     subjects,
 )
-from services.monitor.console.login.payloads import printable
-from services.monitor.console.login.requests import Change, explain
-from services.monitor.web.responses import HttpResponse
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.telemetry.log import About, Logger
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.monitor.console.login.payloads import printable
+from natsfleet.monitor.console.login.requests import Change, explain
+from natsfleet.monitor.web.responses import HttpResponse
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.telemetry.log import About, Logger
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LOGIN_BYTES_MAX: Final = 64 << 10
 REQUEST_BYTES_MAX: Final = 32 << 20

@@ -12,9 +12,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.monitor.console.login.messages import LANES, PAGE_MESSAGES, SEARCH_S, Messages, gather, require_message
-from services.monitor.console.login.payloads import Encoding, Message, describe, encode_headers, to_bytes, to_editable
-from services.monitor.console.login.requests import (
+from natsfleet.monitor.console.login.messages import LANES, PAGE_MESSAGES, SEARCH_S, Messages, gather, require_message
+from natsfleet.monitor.console.login.payloads import Encoding, Message, describe, encode_headers, to_bytes, to_editable
+from natsfleet.monitor.console.login.requests import (
     Change,
     Count,
     Impact,
@@ -25,17 +25,17 @@ from services.monitor.console.login.requests import (
     check_key,
     check_name,
 )
-from services.monitor.console.settings import parse_duration
-from services.shared.client.client import RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.client.redrive.letters import StoredMessage, get_message
-from services.shared.net.jetstream import StreamInfo
-from services.shared.problems.formatting import format_bytes
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.times import format_go_duration
+from natsfleet.monitor.console.settings import parse_duration
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.problems.formatting import format_bytes
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import format_go_duration
 
 KEY_OPERATION: Final = "KV-Operation"
 _TTL: Final = "Nats-TTL"

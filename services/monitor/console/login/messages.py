@@ -10,12 +10,12 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from services.monitor.console.login.payloads import Message, describe
-from services.monitor.console.login.requests import Count, Request, check_filter, check_name
-from services.monitor.console.publishers import find_publisher
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.client.redrive.letters import StoredMessage, get_message
+from natsfleet.monitor.console.login.payloads import Message, describe
+from natsfleet.monitor.console.login.requests import Count, Request, check_filter, check_name
+from natsfleet.monitor.console.publishers import find_publisher
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
 
 T = TypeVar("T")
 

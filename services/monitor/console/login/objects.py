@@ -9,17 +9,17 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from services.monitor.console.login.keys import bucket_prefix, list_latest
-from services.monitor.console.login.messages import Messages, require_message
-from services.monitor.console.login.payloads import Message, printable
-from services.monitor.console.login.requests import Count, Request, check_name
-from services.monitor.console.publishers import find_publisher
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.client.redrive.letters import StoredMessage, get_message
-from services.shared.telemetry.log import Logger
-from services.shared.wire.plurals import counted
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.monitor.console.login.keys import bucket_prefix, list_latest
+from natsfleet.monitor.console.login.messages import Messages, require_message
+from natsfleet.monitor.console.login.payloads import Message, printable
+from natsfleet.monitor.console.login.requests import Count, Request, check_name
+from natsfleet.monitor.console.publishers import find_publisher
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
 class _Link(Struct, frozen=True):

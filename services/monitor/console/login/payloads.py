@@ -11,9 +11,9 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Struct
 
-from services.monitor.console.publishers import PUBLISHER_HEADER, Publisher, find_publisher
-from services.shared.client.errors import CommandError
-from services.shared.client.redrive.letters import StoredMessage, parse_letter
+from natsfleet.monitor.console.publishers import PUBLISHER_HEADER, Publisher, find_publisher
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.redrive.letters import StoredMessage, parse_letter
 
 PREVIEW_BYTES: Final = 4096
 

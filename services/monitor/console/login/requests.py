@@ -7,12 +7,12 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
 
-from services.shared.client.client import RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.net.jetstream import encode_body
-from services.shared.subjects.tokens import is_valid_subject
-from services.shared.wire.jetstream_values import is_valid_name
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.net.jetstream import encode_body
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.wire.jetstream_values import is_valid_name
 
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
 _KEY: Final = re.compile(r"[-/_=a-zA-Z0-9]+(\.[-/_=a-zA-Z0-9]+)*")

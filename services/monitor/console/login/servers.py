@@ -6,10 +6,10 @@ from typing import Final
 
 import msgspec
 
-from services.monitor.console.login.requests import Change, Count, Outcome, Response, check_name
-from services.shared.client.client import RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
+from natsfleet.monitor.console.login.requests import Change, Count, Outcome, Response, check_name
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
 
 MAINTENANCE_TIMEOUT_S: Final = 120.0
 

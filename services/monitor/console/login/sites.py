@@ -7,15 +7,15 @@ from typing import Annotated, Final
 
 import msgspec
 
-from services.monitor.console.login.payloads import Message
-from services.monitor.console.login.requests import Change, Outcome, check_name
-from services.monitor.console.login.servers import ask_server
-from services.monitor.console.login.subjects import Replied
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.system.site_settings import ENDPOINT, ReadSiteLog, SettingsResponse
-from services.shared.wire.plurals import counted
-from services.shared.wire.site_settings import LOG_LINES_MAX
+from natsfleet.monitor.console.login.payloads import Message
+from natsfleet.monitor.console.login.requests import Change, Outcome, check_name
+from natsfleet.monitor.console.login.servers import ask_server
+from natsfleet.monitor.console.login.subjects import Replied
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.system.site_settings import ENDPOINT, ReadSiteLog, SettingsResponse
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.site_settings import LOG_LINES_MAX
 
 TIMEOUT_S: Final = 30.0
 

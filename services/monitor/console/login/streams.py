@@ -6,16 +6,16 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Final, Literal
 
-from services.monitor.console.login.keys import read_subjects
-from services.monitor.console.login.messages import find_seq_at
-from services.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
-from services.monitor.console.settings import display_name, kind_of, parse_settings
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.net.jetstream import StreamInfo, StreamState
-from services.shared.problems.formatting import format_bytes
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.plurals import counted
+from natsfleet.monitor.console.login.keys import read_subjects
+from natsfleet.monitor.console.login.messages import find_seq_at
+from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
+from natsfleet.monitor.console.settings import display_name, kind_of, parse_settings
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.net.jetstream import StreamInfo, StreamState
+from natsfleet.shared.problems.formatting import format_bytes
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.plurals import counted
 
 HISTORY_MAX: Final = 64
 _BUCKET: Final = {"discard": "new", "allow_rollup_hdrs": True, "allow_direct": True}

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.monitor.console.login.payloads import (
+from natsfleet.monitor.console.login.payloads import (
     PREVIEW_BYTES,
     Encoding,
     Message,
@@ -20,15 +20,15 @@ from services.monitor.console.login.payloads import (
     printable,
     to_bytes,
 )
-from services.monitor.console.login.requests import Change, Outcome, Request, Response, check_filter
-from services.shared.client.client import Client, Inbox, RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream
-from services.shared.client.redrive.letters import StoredMessage
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.wire import client_protocol as core
-from services.shared.wire.plurals import counted
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.monitor.console.login.requests import Change, Outcome, Request, Response, check_filter
+from natsfleet.shared.client.client import Client, Inbox, RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.redrive.letters import StoredMessage
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.wire import client_protocol as core
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 WATCH_MESSAGES_MAX: Final = 50
 """The server ends a watch's subscription after this many messages, so that a busy subject cannot flood the monitor."""

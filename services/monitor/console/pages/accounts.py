@@ -8,15 +8,15 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from services.monitor.console.pages.context import Context, NotFoundError
-from services.monitor.console.pages.forms import create_action, subject_actions
-from services.monitor.console.pages.layout import Cell, Column, DeliveryForm, Facts, Page, Table, Tools, Value, link
-from services.monitor.console.pages.streams import stream_table
-from services.monitor.console.pages.subjects import lookup_form
-from services.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef
-from services.monitor.system.reports import fetch_each
-from services.monitor.system.views import AccountStatistics, Accstatz, group_by_account
-from services.shared.problems.formatting import format_count
+from natsfleet.monitor.console.pages.context import Context, NotFoundError
+from natsfleet.monitor.console.pages.forms import create_action, subject_actions
+from natsfleet.monitor.console.pages.layout import Cell, Column, DeliveryForm, Facts, Page, Table, Tools, Value, link
+from natsfleet.monitor.console.pages.streams import stream_table
+from natsfleet.monitor.console.pages.subjects import lookup_form
+from natsfleet.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef
+from natsfleet.monitor.system.reports import fetch_each
+from natsfleet.monitor.system.views import AccountStatistics, Accstatz, group_by_account
+from natsfleet.shared.problems.formatting import format_count
 
 FRESH_S: Final = 15
 PATIENCE_S: Final = 0.4

@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from services.monitor.console.pages.context import Context
-from services.monitor.console.pages.drawing import draw_lines
-from services.monitor.console.pages.layout import Chart
-from services.monitor.console.trends.followed import Figures
-from services.monitor.console.trends.recorder import COMPARED_CONSUMERS_MAX
-from services.monitor.system.history import Sample
-from services.monitor.system.series import HISTORY_S
-from services.shared.problems.formatting import format_bytes, format_count
+from natsfleet.monitor.console.pages.context import Context
+from natsfleet.monitor.console.pages.drawing import draw_lines
+from natsfleet.monitor.console.pages.layout import Chart
+from natsfleet.monitor.console.trends.followed import Figures
+from natsfleet.monitor.console.trends.recorder import COMPARED_CONSUMERS_MAX
+from natsfleet.monitor.system.history import Sample
+from natsfleet.monitor.system.series import HISTORY_S
+from natsfleet.shared.problems.formatting import format_bytes, format_count
 
 STEP_S: Final = 20
 """Two heartbeats long, so that each running server has a sample in each step."""

@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from services.monitor.console.pages.layout import Settings, Value
-from services.monitor.console.settings import SETTINGS, Kind
-from services.monitor.system.raw_json import indent_json
-from services.shared.config.units import HOUR, MILLISECOND, MINUTE, SECOND
-from services.shared.problems.formatting import format_bytes
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.plurals import counted
+from natsfleet.monitor.console.pages.layout import Settings, Value
+from natsfleet.monitor.console.settings import SETTINGS, Kind
+from natsfleet.monitor.system.raw_json import indent_json
+from natsfleet.shared.config.units import HOUR, MILLISECOND, MINUTE, SECOND
+from natsfleet.shared.problems.formatting import format_bytes
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.plurals import counted
 
 _UNITS: Final = {
     "day": 24 * HOUR,

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
-from services.monitor.console.pages.layout import (
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
+from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Action,
     Cell,
@@ -22,15 +22,15 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
-from services.monitor.system.client import ServerRef
-from services.monitor.system.views import Connection, Connz, Peer, RateLimit
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.problems.formatting import format_bytes, format_count, format_duration
-from services.shared.system.reports import Rates
-from services.shared.system.stream_lists import StreamzOptions
-from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
-from services.shared.wire.plurals import counted
+from natsfleet.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.monitor.system.views import Connection, Connz, Peer, RateLimit
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.problems.formatting import format_bytes, format_count, format_duration
+from natsfleet.shared.system.reports import Rates
+from natsfleet.shared.system.stream_lists import StreamzOptions
+from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_STREAM
+from natsfleet.shared.wire.plurals import counted
 
 SORTED_MAX: Final = 1_000
 """Each server sends all rows up to the end of the page if the list is sorted, so such a list ends here."""

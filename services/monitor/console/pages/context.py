@@ -9,13 +9,13 @@ from typing import Annotated, Final, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from services.monitor.console.pages.layout import PAGE_ROWS, Cell, LinkedProblem, Paging, Problems, Section, link
-from services.monitor.console.trends.recorder import Recorder
-from services.monitor.problems.watcher import Result
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.history import History
-from services.monitor.system.reports import fetch_each
-from services.shared.problems.kinds import Problem
+from natsfleet.monitor.console.pages.layout import PAGE_ROWS, Cell, LinkedProblem, Paging, Problems, Section, link
+from natsfleet.monitor.console.trends.recorder import Recorder
+from natsfleet.monitor.problems.watcher import Result
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.system.reports import fetch_each
+from natsfleet.shared.problems.kinds import Problem
 
 T = TypeVar("T")
 

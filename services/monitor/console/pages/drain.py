@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from services.monitor.cluster.safe_stop import check_safe_to_stop
-from services.monitor.console.pages.context import Context, NotFoundError, server_cell
-from services.monitor.console.pages.layout import (
+from natsfleet.monitor.cluster.safe_stop import check_safe_to_stop
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell
+from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Action,
     Cell,
@@ -16,10 +16,10 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.console.pages.streams import jetstream_nodes
-from services.monitor.system.client import ServerRef
-from services.shared.system.reports import JetStreamReport
-from services.shared.wire.plurals import counted
+from natsfleet.monitor.console.pages.streams import jetstream_nodes
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.shared.system.reports import JetStreamReport
+from natsfleet.shared.wire.plurals import counted
 
 
 def leader_tools(server: ServerRef) -> Tools:

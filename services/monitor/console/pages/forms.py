@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.monitor.console.pages.layout import Action, Field, Tools
-from services.monitor.console.settings import SETTINGS, Kind, display_name, kind_of
-from services.shared.system.stream_lists import ConsumerRow, StreamDetail, StreamRow
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.monitor.console.pages.layout import Action, Field, Tools
+from natsfleet.monitor.console.settings import SETTINGS, Kind, display_name, kind_of
+from natsfleet.shared.system.stream_lists import ConsumerRow, StreamDetail, StreamRow
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 _ENCODING: Final = Field("encoding", "The text above is", choices=("text", "hex"))
 _DESTRUCTIVE: Final = ("purge", "delete_stream", "rewind", "delete_consumer")

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from msgspec import Struct
 
-from services.shared.problems.kinds import Problem
+from natsfleet.shared.problems.kinds import Problem
 
 PAGE_ROWS: Final = 50
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from services.monitor.console.pages import charts
-from services.monitor.console.pages.connections import close_action, round_trip, subject_list, traffic_facts
-from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
-from services.monitor.console.pages.layout import Cell, Chart, Column, Facts, Page, Section, Table, Tools, Value, link
-from services.monitor.console.pages.sites import describe_site, list_log_actions
-from services.monitor.console.trends.followed import Target
-from services.monitor.system.views import Connection, Gatewayz, Leafz, Peer
-from services.shared.problems.formatting import format_count
+from natsfleet.monitor.console.pages import charts
+from natsfleet.monitor.console.pages.connections import close_action, round_trip, subject_list, traffic_facts
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
+from natsfleet.monitor.console.pages.layout import Cell, Chart, Column, Facts, Page, Section, Table, Tools, Value, link
+from natsfleet.monitor.console.pages.sites import describe_site, list_log_actions
+from natsfleet.monitor.console.trends.followed import Target
+from natsfleet.monitor.system.views import Connection, Gatewayz, Leafz, Peer
+from natsfleet.shared.problems.formatting import format_count
 
 _TRAFFIC: Final = (
     Column("Address"),

@@ -9,8 +9,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-from services.monitor.console.pages.context import Context, NotFoundError
-from services.monitor.console.pages.layout import Cell, Code, Column, Page, Section, Table, Text, link
+from natsfleet.monitor.console.pages.context import Context, NotFoundError
+from natsfleet.monitor.console.pages.layout import Cell, Code, Column, Page, Section, Table, Text, link
 
 _LINK: Final = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
 

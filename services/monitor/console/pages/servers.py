@@ -6,11 +6,11 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
-from services.monitor.console.pages import charts
-from services.monitor.console.pages.charts import card_width
-from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
-from services.monitor.console.pages.drain import leader_tools
-from services.monitor.console.pages.layout import (
+from natsfleet.monitor.console.pages import charts
+from natsfleet.monitor.console.pages.charts import card_width
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
+from natsfleet.monitor.console.pages.drain import leader_tools
+from natsfleet.monitor.console.pages.layout import (
     Action,
     Cell,
     Column,
@@ -26,14 +26,14 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.console.pages.streams import replica_table
-from services.monitor.problems.observation import Server
-from services.monitor.system.client import ServerRef
-from services.monitor.system.views import Leafz, Statistics
-from services.shared.problems.formatting import format_bytes, format_count
-from services.shared.problems.harm_checks import NodeReports
-from services.shared.system.reports import JetStreamReport, Process
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.monitor.console.pages.streams import replica_table
+from natsfleet.monitor.problems.observation import Server
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.monitor.system.views import Leafz, Statistics
+from natsfleet.shared.problems.formatting import format_bytes, format_count
+from natsfleet.shared.problems.harm_checks import NodeReports
+from natsfleet.shared.system.reports import JetStreamReport, Process
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 SERVERS_MAX: Final = 16
 ROW_HEIGHT: Final = 76

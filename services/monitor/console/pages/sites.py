@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from services.monitor.console.pages.context import Context, time_cell
-from services.monitor.console.pages.layout import (
+from natsfleet.monitor.console.pages.context import Context, time_cell
+from natsfleet.monitor.console.pages.layout import (
     Action,
     Cell,
     Column,
@@ -19,10 +19,10 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.system.client import ServerRef
-from services.shared.problems.formatting import format_bytes, format_count, format_duration
-from services.shared.problems.kinds import KINDS
-from services.shared.problems.site_checks import (
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.shared.problems.formatting import format_bytes, format_count, format_duration
+from natsfleet.shared.problems.kinds import KINDS
+from natsfleet.shared.problems.site_checks import (
     WARNING_SHARE,
     AgedBacklog,
     Trouble,
@@ -31,8 +31,8 @@ from services.shared.problems.site_checks import (
     merge_sites,
     rate_site,
 )
-from services.shared.system.reports import EdgeSite, RouterReport, SiteProblem, SiteStatus
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.shared.system.reports import EdgeSite, RouterReport, SiteProblem, SiteStatus
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 _STATES: Final[Mapping[Trouble, Cell]] = {
     Trouble.EXPIRING: Cell("messages near max_age", tone="critical"),

@@ -7,13 +7,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.monitor.console.pages.context import Context, server_cell
-from services.monitor.console.pages.layout import PAGE_ROWS, Cell, Column, Page, Table, Value, link
-from services.monitor.console.pages.streams import jetstream_nodes, list_streams
-from services.monitor.system.client import ServerRef
-from services.monitor.system.jsz import AccountUsage, Jsz
-from services.shared.problems.formatting import format_bytes
-from services.shared.system.stream_lists import StreamzOptions, first_streams
+from natsfleet.monitor.console.pages.context import Context, server_cell
+from natsfleet.monitor.console.pages.layout import PAGE_ROWS, Cell, Column, Page, Table, Value, link
+from natsfleet.monitor.console.pages.streams import jetstream_nodes, list_streams
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.monitor.system.jsz import AccountUsage, Jsz
+from natsfleet.shared.problems.formatting import format_bytes
+from natsfleet.shared.system.stream_lists import StreamzOptions, first_streams
 
 ACCOUNTS_MAX: Final = 100_000
 LARGEST_MAX: Final = 20

@@ -7,12 +7,12 @@ from typing import Final, NamedTuple, get_args
 
 import msgspec
 
-from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
-from services.monitor.console.pages import charts
-from services.monitor.console.pages.configuration import describe_settings
-from services.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
-from services.monitor.console.pages.forms import consumer_actions, create_action, stream_tools
-from services.monitor.console.pages.layout import (
+from natsfleet.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from natsfleet.monitor.console.pages import charts
+from natsfleet.monitor.console.pages.configuration import describe_settings
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
+from natsfleet.monitor.console.pages.forms import consumer_actions, create_action, stream_tools
+from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Cell,
     Column,
@@ -24,13 +24,13 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.console.settings import Kind, kind_of
-from services.monitor.console.trends.followed import Target
-from services.monitor.system.client import ServerRef
-from services.shared.problems.formatting import format_bytes, format_count
-from services.shared.problems.stall import explain_stall
-from services.shared.system.reports import JetStreamReport
-from services.shared.system.stream_lists import (
+from natsfleet.monitor.console.settings import Kind, kind_of
+from natsfleet.monitor.console.trends.followed import Target
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.shared.problems.formatting import format_bytes, format_count
+from natsfleet.shared.problems.stall import explain_stall
+from natsfleet.shared.system.reports import JetStreamReport
+from natsfleet.shared.system.stream_lists import (
     BUCKET_PREFIXES,
     ConsumerOrder,
     ConsumerRow,

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from services.monitor.console.pages.connections import Client, list_clients, name_user
-from services.monitor.console.pages.context import Context, NotFoundError, server_cell
-from services.monitor.console.pages.forms import subject_actions
-from services.monitor.console.pages.layout import (
+from natsfleet.monitor.console.pages.connections import Client, list_clients, name_user
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell
+from natsfleet.monitor.console.pages.forms import subject_actions
+from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Cell,
     Column,
@@ -20,9 +20,9 @@ from services.monitor.console.pages.layout import (
     Value,
     link,
 )
-from services.monitor.console.pages.streams import CONSUMER_COLUMNS, consumer_row, find_stream, list_streams
-from services.shared.subjects.tokens import is_valid_subject, overlap
-from services.shared.system.stream_lists import StreamzOptions
+from natsfleet.monitor.console.pages.streams import CONSUMER_COLUMNS, consumer_row, find_stream, list_streams
+from natsfleet.shared.subjects.tokens import is_valid_subject, overlap
+from natsfleet.shared.system.stream_lists import StreamzOptions
 
 STREAMS_MAX: Final = 10
 _OPEN_AND_CLOSED: Final = 2

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from math import nan
 from typing import Final, Literal, NamedTuple
 
-from services.monitor.system.series import HISTORY_S, Series
+from natsfleet.monitor.system.series import HISTORY_S, Series
 
 FOLLOWED_MAX: Final = 64
 """Each takes up to 26 KB, and one request in each round of measurements."""

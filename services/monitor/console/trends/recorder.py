@@ -10,14 +10,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.monitor.console.trends.followed import Figures, Followed, Record, Target
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.reports import fetch, fetch_router_report
-from services.monitor.system.views import Leafz
-from services.shared.system.reports import RouterReport
-from services.shared.system.stream_lists import Streamz, StreamzOptions
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.monitor.console.trends.followed import Figures, Followed, Record, Target
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
+from natsfleet.monitor.system.reports import fetch, fetch_router_report
+from natsfleet.monitor.system.views import Leafz
+from natsfleet.shared.system.reports import RouterReport
+from natsfleet.shared.system.stream_lists import Streamz, StreamzOptions
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 ROUND_S: Final = 10
 FRESH_S: Final = 1

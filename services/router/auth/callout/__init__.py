@@ -5,5 +5,5 @@
 - `response`: checks the reply and gives the final result.
 - `users`: the user that a reply grants, and its reauthorization after a reload.
 
-`services.router.system.callout_requests` sends the requests and waits for the replies.
+`natsfleet.router.system.callout_requests` sends the requests and waits for the replies.
 """

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import AuthDirectory, ListenerPolicy, UserKind
-from services.router.auth.result import Authorized, CheckPassword, Delegate, Rejected, UserIdentity
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import AuthDirectory, ListenerPolicy, UserKind
+from natsfleet.router.auth.result import Authorized, CheckPassword, Delegate, Rejected, UserIdentity
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
-    from services.shared.config.options.authorization import CalloutOptions
+    from natsfleet.shared.config.options.authorization import CalloutOptions
 
 
 def select_result(

@@ -7,10 +7,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct, field
 
-from services.router.auth.authenticate import is_user_jwt
-from services.router.auth.directory import ListenerKind
-from services.router.auth.result import Delegate
-from services.shared.identity.jwt_signatures import issue_jwt
+from natsfleet.router.auth.authenticate import is_user_jwt
+from natsfleet.router.auth.directory import ListenerKind
+from natsfleet.router.auth.result import Delegate
+from natsfleet.shared.identity.jwt_signatures import issue_jwt
 
 AUDIENCE: Final = "nats-authorization-request"
 SECOND_NS: Final = 1_000_000_000

@@ -12,16 +12,16 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.callout.users import authorize_callout_user, build_configured_user
-from services.router.auth.directory import AuthDirectory, User
-from services.router.auth.jwt_validation import (
+from natsfleet.router.auth.callout.users import authorize_callout_user, build_configured_user
+from natsfleet.router.auth.directory import AuthDirectory, User
+from natsfleet.router.auth.jwt_validation import (
     SECOND_NS,
     AccountExpiredError,
     AccountMissingError,
     InvalidJwtError,
     validate_user_jwt,
 )
-from services.router.auth.result import (
+from natsfleet.router.auth.result import (
     PROXY_REQUIRED_MESSAGE,
     Authorized,
     Delegate,
@@ -29,13 +29,13 @@ from services.router.auth.result import (
     UserIdentity,
     reject_auth,
 )
-from services.shared.config.options.accounts import AccountClaims
-from services.shared.identity.errors import ClaimsError, NkeyError
-from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.identity.sealing import Sealer
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.options.accounts import AccountClaims
+from natsfleet.shared.identity.errors import ClaimsError, NkeyError
+from natsfleet.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.identity.sealing import Sealer
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 _JWT_PREFIX: Final = b"eyJ"
 _ANY_ACCOUNT: Final = ("*",)

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import AuthDirectory, JwtCredentials, User, UserKind
-from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
-from services.router.auth.jwt_validation import InvalidJwtError, earliest_expiry, known_connection_types
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
-from services.router.auth.result import AuthContext, Authorized, UserIdentity, effective_limits
-from services.shared.config.jwt.account_claims import tagged_user_usage
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, verify_jwt
-from services.shared.identity.permissions import UNLIMITED
-from services.shared.identity.user_limits import parse_user_limits
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.directory import AuthDirectory, JwtCredentials, User, UserKind
+from natsfleet.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
+from natsfleet.router.auth.jwt_validation import InvalidJwtError, earliest_expiry, known_connection_types
+from natsfleet.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
+from natsfleet.router.auth.result import AuthContext, Authorized, UserIdentity, effective_limits
+from natsfleet.shared.config.jwt.account_claims import tagged_user_usage
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import Claims, verify_jwt
+from natsfleet.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.identity.user_limits import parse_user_limits
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 def build_configured_user(claims: Claims, *, jwt: str, address: str, now_ns: int) -> User:

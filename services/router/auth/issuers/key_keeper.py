@@ -9,10 +9,10 @@ from typing import Final
 
 import trio
 
-from services.router.auth.issuers.keys import KeySet, KeySetError
-from services.shared.system.reports import UnreachableIssuer
-from services.shared.telemetry.log import Logger
-from services.shared.wire.plurals import counted
+from natsfleet.router.auth.issuers.keys import KeySet, KeySetError
+from natsfleet.shared.system.reports import UnreachableIssuer
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.plurals import counted
 
 FETCHES_AT_ONCE: Final = 5
 FETCH_INTERVAL_S: Final = 5.0

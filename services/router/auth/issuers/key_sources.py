@@ -14,17 +14,17 @@ import httpx
 import trio
 from msgspec import Struct
 
-from services.router.auth.issuers.keys import DOCUMENT_BYTES_MAX, NO_KEYS, KeySet, KeySetError, parse_key_set
-from services.router.auth.issuers.tokens import show
-from services.shared.config.errors import describe_os_error
-from services.shared.config.options.issuers import IssuerOptions, KeySource
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.files.atomic_write import CorruptFileError, read_checksummed, write_checksummed
-from services.shared.net.https import build_client_context, describe_http_error
-from services.shared.net.tls_files import load_roots
-from services.shared.wire.text_files import TextEncodingError, decode_text
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.auth.issuers.keys import DOCUMENT_BYTES_MAX, NO_KEYS, KeySet, KeySetError, parse_key_set
+from natsfleet.router.auth.issuers.tokens import show
+from natsfleet.shared.config.errors import describe_os_error
+from natsfleet.shared.config.options.issuers import IssuerOptions, KeySource
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.files.atomic_write import CorruptFileError, read_checksummed, write_checksummed
+from natsfleet.shared.net.https import build_client_context, describe_http_error
+from natsfleet.shared.net.tls_files import load_roots
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 FETCH_TIMEOUT_S: Final = 15.0
 """For the discovery document and the key set together."""

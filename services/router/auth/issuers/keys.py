@@ -11,8 +11,8 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt import PyJWK, PyJWTError
 
-from services.router.auth.issuers.tokens import ALGORITHMS, ED25519, Token, TokenError, show
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.router.auth.issuers.tokens import ALGORITHMS, ED25519, Token, TokenError, show
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 DOCUMENT_BYTES_MAX: Final = 1 << 20
 KEYS_MAX: Final = 256

@@ -9,8 +9,8 @@ from urllib.parse import quote as percent_encode
 
 from msgspec.structs import replace
 
-from services.router.auth.directory import ConnectionType, parse_connection_types
-from services.router.auth.issuers.tokens import (
+from natsfleet.router.auth.directory import ConnectionType, parse_connection_types
+from natsfleet.router.auth.issuers.tokens import (
     REPLACEMENT_CHARACTER,
     Claims,
     TokenError,
@@ -19,8 +19,8 @@ from services.router.auth.issuers.tokens import (
     names_only_its_client,
     show,
 )
-from services.router.auth.user_template import expand_lists
-from services.shared.config.options.issuers import (
+from natsfleet.router.auth.user_template import expand_lists
+from natsfleet.shared.config.options.issuers import (
     PLACEHOLDER,
     ClaimCondition,
     IssuerOptions,
@@ -28,8 +28,8 @@ from services.shared.config.options.issuers import (
     format_claim_path,
     parse_claim_path,
 )
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
 
 _ALSO_LITERAL: Final = ":@=|"
 """These are common in user names, and have no meaning in a subject or an MQTT topic."""

@@ -8,15 +8,15 @@ from typing import NamedTuple
 
 import trio
 
-from services.router.auth.issuers.key_keeper import KeyKeeper
-from services.router.auth.issuers.key_sources import KeyCache, fetch_keys, read_issuer_files
-from services.router.auth.issuers.keys import NO_KEYS, KeySet, KeySetError
-from services.router.auth.result import AwaitKeys
-from services.shared.config.options.issuers import IssuerOptions
-from services.shared.config.options.node import Options
-from services.shared.system.reports import UnreachableIssuer
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.router.auth.issuers.key_keeper import KeyKeeper
+from natsfleet.router.auth.issuers.key_sources import KeyCache, fetch_keys, read_issuer_files
+from natsfleet.router.auth.issuers.keys import NO_KEYS, KeySet, KeySetError
+from natsfleet.router.auth.result import AwaitKeys
+from natsfleet.shared.config.options.issuers import IssuerOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.system.reports import UnreachableIssuer
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 
 class PreparedIssuer(NamedTuple):

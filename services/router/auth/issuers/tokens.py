@@ -8,11 +8,11 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.config.options.issuers import TOKEN_BYTES_MAX, ClaimPath, IssuerOptions, format_claim_path
-from services.shared.telemetry.redaction import repr_without
-from services.shared.wire.quote import quote
-from services.shared.wire.times import SECOND_NS, rfc3339
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.config.options.issuers import TOKEN_BYTES_MAX, ClaimPath, IssuerOptions, format_claim_path
+from natsfleet.shared.telemetry.redaction import repr_without
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 ED25519: Final = "Ed25519"

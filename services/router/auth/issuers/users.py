@@ -9,11 +9,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import AuthDirectory, ConnectionType, JwtCredentials, ListenerKind, User, UserKind
-from services.router.auth.issuers.keys import UnknownKeyError
-from services.router.auth.issuers.rules import fill_permissions, find_rule
-from services.router.auth.issuers.tokens import (
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import AuthDirectory, ConnectionType, JwtCredentials, ListenerKind, User, UserKind
+from natsfleet.router.auth.issuers.keys import UnknownKeyError
+from natsfleet.router.auth.issuers.rules import fill_permissions, find_rule
+from natsfleet.router.auth.issuers.tokens import (
     Claims,
     TokenError,
     check_audience,
@@ -23,8 +23,8 @@ from services.router.auth.issuers.tokens import (
     parse_token,
     read_user_name,
 )
-from services.router.auth.recheck import SILENT_CLOSE, Close, RecheckResult, ReplacePermissions, violation
-from services.router.auth.result import (
+from natsfleet.router.auth.recheck import SILENT_CLOSE, Close, RecheckResult, ReplacePermissions, violation
+from natsfleet.router.auth.result import (
     PROXY_REQUIRED_MESSAGE,
     AuthContext,
     Authorized,
@@ -35,11 +35,11 @@ from services.router.auth.result import (
     reject_auth,
     reject_token,
 )
-from services.shared.config.options.issuers import IssuerOptions
-from services.shared.identity.permissions import UNLIMITED
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.untrusted_json import parse_json
+from natsfleet.shared.config.options.issuers import IssuerOptions
+from natsfleet.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.untrusted_json import parse_json
 
 _NATS_PY: Final = "python3"
 """The `lang` of nats-py. After the error for an expiry it stays closed, and without an error it reconnects."""

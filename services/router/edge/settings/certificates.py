@@ -9,17 +9,17 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.router.edge.admin import EnrolmentError
-from services.router.jetstream.client import StoreError
-from services.router.lifecycle.live_config import LiveConfig
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.pem import CERTIFICATE, PemBlock, parse_certificates
-from services.shared.files.site_ca import SiteCaError, read_site_ca
-from services.shared.system.site_settings import ServerReport, format_names
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.site_settings import list_fingerprints
+from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.pem import CERTIFICATE, PemBlock, parse_certificates
+from natsfleet.shared.files.site_ca import SiteCaError, read_site_ca
+from natsfleet.shared.system.site_settings import ServerReport, format_names
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.site_settings import list_fingerprints
 
 CHECK_INTERVAL_MIN_S: Final = 1.0
 CHECK_INTERVAL_MAX_S: Final = 60.0
@@ -190,7 +190,7 @@ def _parse(pem: str) -> list[bytes]:
 def _find_issuers(tls: TlsOptions | None, cas: Iterable[bytes], *, valid_for_s: int = 0) -> list[bytes]:
     if tls is None:
         return []
-    from services.shared.config.schema.renewals import is_verified_by  # Lazy import: large library.
+    from natsfleet.shared.config.schema.renewals import is_verified_by  # Lazy import: large library.
 
     at_s = int(time.time()) + valid_for_s
     return [ca for ca in cas if is_verified_by(tls, ca, at_s=at_s)]

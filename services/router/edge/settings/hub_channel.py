@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from services.shared.engine.native import ForwardingEngine
-from services.shared.process.control import ReceivedFromHub, SendToHub
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.site_settings import SettingsState, ToHub, encode_control, parse_to_site
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.process.control import ReceivedFromHub, SendToHub
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.site_settings import SettingsState, ToHub, encode_control, parse_to_site
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
 
 class HubChannel:

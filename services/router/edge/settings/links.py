@@ -11,24 +11,24 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.protocol import LeafConnect
-from services.router.leafnodes.registry import LeafPeer
-from services.router.leafnodes.site_status import make_printable
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.replies import PendingRequests
-from services.shared.system.enrolment import SiteRecord
-from services.shared.system.reports import SITE_NAME_CHARS_MAX
-from services.shared.system.site_settings import (
+from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
+from natsfleet.router.leafnodes.protocol import LeafConnect
+from natsfleet.router.leafnodes.registry import LeafPeer
+from natsfleet.router.leafnodes.site_status import make_printable
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.replies import PendingRequests
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.system.reports import SITE_NAME_CHARS_MAX
+from natsfleet.shared.system.site_settings import (
     ServerName,
     ServerReport,
     ServerView,
     format_standing,
     identify_device,
 )
-from services.shared.telemetry.log import About, Logger, sanitize_line
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.site_settings import (
+from natsfleet.shared.telemetry.log import About, Logger, sanitize_line
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.site_settings import (
     REASON_CHARS_MAX,
     Confirmation,
     LogPage,
@@ -39,7 +39,7 @@ from services.shared.wire.site_settings import (
     encode_control,
     parse_to_hub,
 )
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
 LOG_TIMEOUT_S: Final = 15.0
 LOG_CHARS_MAX: Final = 2 << 20

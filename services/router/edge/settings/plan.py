@@ -7,9 +7,16 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.urls import parse_leaf_url
-from services.shared.system.site_settings import Layer, Rollout, ServerReport, ServerView, list_scopes
-from services.shared.wire.site_settings import Failure, Offer, SettingsState, SettingsText, SiteSettings, encode_control
+from natsfleet.shared.config.urls import parse_leaf_url
+from natsfleet.shared.system.site_settings import Layer, Rollout, ServerReport, ServerView, list_scopes
+from natsfleet.shared.wire.site_settings import (
+    Failure,
+    Offer,
+    SettingsState,
+    SettingsText,
+    SiteSettings,
+    encode_control,
+)
 
 
 class Plan(Struct, frozen=True, kw_only=True):

@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable
 import trio
 from msgspec.structs import replace
 
-from services.router.edge.settings.plan import Plan
-from services.router.edge.settings.store import SettingsStore
-from services.router.edge.stream_provider import SiteAccount
-from services.shared.config.pem import parse_certificates
-from services.shared.system.site_settings import Rollout
-from services.shared.wire.site_settings import list_fingerprints
+from natsfleet.router.edge.settings.plan import Plan
+from natsfleet.router.edge.settings.store import SettingsStore
+from natsfleet.router.edge.stream_provider import SiteAccount
+from natsfleet.shared.config.pem import parse_certificates
+from natsfleet.shared.system.site_settings import Rollout
+from natsfleet.shared.wire.site_settings import list_fingerprints
 
 
 class PlanReader:

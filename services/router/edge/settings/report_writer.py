@@ -9,15 +9,15 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.router.edge.admin import EnrolmentError
-from services.router.edge.outage import Outage
-from services.router.edge.settings.links import SiteLinks
-from services.router.edge.settings.plan_reader import PlanReader
-from services.router.edge.settings.store import merge_reports
-from services.shared.process.ticks import find_next_tick
-from services.shared.system.site_settings import ServerReport
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.edge.outage import Outage
+from natsfleet.router.edge.settings.links import SiteLinks
+from natsfleet.router.edge.settings.plan_reader import PlanReader
+from natsfleet.router.edge.settings.store import merge_reports
+from natsfleet.shared.process.ticks import find_next_tick
+from natsfleet.shared.system.site_settings import ServerReport
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 PAUSE_S: Final = 1.0
 """The time between two rounds, each of which writes a site's record at most once."""

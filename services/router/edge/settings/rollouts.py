@@ -9,14 +9,14 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.router.edge.admin import EnrolmentError
-from services.router.edge.settings.plan import Plan
-from services.router.edge.settings.plan_reader import PlanReader
-from services.shared.config.errors import ConfigError
-from services.shared.config.options.node import Options
-from services.shared.config.settings_policy import check_settings
-from services.shared.config.urls import parse_leaf_url
-from services.shared.system.site_settings import (
+from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.edge.settings.plan import Plan
+from natsfleet.router.edge.settings.plan_reader import PlanReader
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.settings_policy import check_settings
+from natsfleet.shared.config.urls import parse_leaf_url
+from natsfleet.shared.system.site_settings import (
     TEXT_BYTES_MAX,
     Layer,
     Progress,
@@ -26,8 +26,8 @@ from services.shared.system.site_settings import (
     UpdateRollout,
     format_scope,
 )
-from services.shared.wire.quote import quote
-from services.shared.wire.site_settings import SettingsText
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.site_settings import SettingsText
 
 URLS_MAX: Final = 64
 LOST_REVISIONS_MARGIN: Final = 1000

@@ -10,23 +10,23 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from services.router.edge.admin import EnrolmentError
-from services.router.edge.service import EdgeService
-from services.router.edge.settings.certificates import HubCertificates
-from services.router.edge.settings.delivery import SettingsDelivery
-from services.router.edge.settings.links import SiteLinks
-from services.router.edge.settings.plan_reader import PlanReader
-from services.router.edge.settings.report_writer import ReportWriter
-from services.router.edge.settings.rollouts import start_rollout, update_rollout
-from services.router.edge.settings.store import merge_reports
-from services.router.edge.settings.survey import Survey
-from services.router.jetstream.client import StoreError
-from services.router.leafnodes.service import LeafnodeService
-from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.live_config import LiveConfig
-from services.router.system.peer_requests import PeerRequests
-from services.shared.engine.events import Delivery
-from services.shared.system.site_settings import (
+from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.edge.service import EdgeService
+from natsfleet.router.edge.settings.certificates import HubCertificates
+from natsfleet.router.edge.settings.delivery import SettingsDelivery
+from natsfleet.router.edge.settings.links import SiteLinks
+from natsfleet.router.edge.settings.plan_reader import PlanReader
+from natsfleet.router.edge.settings.report_writer import ReportWriter
+from natsfleet.router.edge.settings.rollouts import start_rollout, update_rollout
+from natsfleet.router.edge.settings.store import merge_reports
+from natsfleet.router.edge.settings.survey import Survey
+from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.leafnodes.service import LeafnodeService
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.system.site_settings import (
     ENDPOINT,
     ListServers,
     ReadLayer,
@@ -39,11 +39,11 @@ from services.shared.system.site_settings import (
     UpdateRollout,
     identify_device,
 )
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.wire.edge import find_name_error
-from services.shared.wire.internal_subjects import SITES_SETTINGS_CHANGED, SITES_SURVEY
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.wire.edge import find_name_error
+from natsfleet.shared.wire.internal_subjects import SITES_SETTINGS_CHANGED, SITES_SURVEY
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
 class SettingsService:

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError
-from services.router.jetstream.records import CONFLICTS, Record, RecordReader
-from services.shared.config.site_servers import SERVERS_MAX
-from services.shared.system.site_settings import Layer, Rollout, ServerReport
-from services.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.jetstream.client import JetStreamClient, RejectedError, StoreError
+from natsfleet.router.jetstream.records import CONFLICTS, Record, RecordReader
+from natsfleet.shared.config.site_servers import SERVERS_MAX
+from natsfleet.shared.system.site_settings import Layer, Rollout, ServerReport
+from natsfleet.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 STREAM: Final = "$EDGE_settings"
 PREFIX: Final = f"{RECORDS_PREFIX}settings."

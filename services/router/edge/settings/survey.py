@@ -9,15 +9,15 @@ import msgspec
 import trio
 from msgspec import Struct
 
-from services.router.edge.settings.links import LOG_TIMEOUT_S, SiteLinks
-from services.router.edge.settings.report_writer import ReportWriter
-from services.router.system.peer_requests import PeerRequests
-from services.shared.engine.events import Delivery
-from services.shared.system.site_settings import RESPONSE_BYTES_MAX, ListServers, ReadSiteLog, ServerReport
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.internal_subjects import SITES_SURVEY
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.router.edge.settings.links import LOG_TIMEOUT_S, SiteLinks
+from natsfleet.router.edge.settings.report_writer import ReportWriter
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.system.site_settings import RESPONSE_BYTES_MAX, ListServers, ReadSiteLog, ServerReport
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.internal_subjects import SITES_SURVEY
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 TIMEOUT_S: Final = 3.0
 """How long to wait for a node of the cluster that does not answer, such as one of release 1.2.0."""

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.engine.views import PublishOutcome, Receiver
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.plurals import counted
+from natsfleet.shared.engine.views import PublishOutcome, Receiver
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.plurals import counted
 
 DEPTH_MAX: Final = 8
 """Maximum number of service imports followed."""

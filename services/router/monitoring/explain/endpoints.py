@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from services.router.monitoring.explain import delivery as explain_delivery
-from services.router.monitoring.explain.permission import PermissionQuery, evaluate, find_user, summarize
-from services.router.monitoring.sources import MonitoringSources
-from services.shared.engine.views import PublishOutcome
-from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
-from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
+from natsfleet.router.monitoring.explain import delivery as explain_delivery
+from natsfleet.router.monitoring.explain.permission import PermissionQuery, evaluate, find_user, summarize
+from natsfleet.router.monitoring.sources import MonitoringSources
+from natsfleet.shared.engine.views import PublishOutcome
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
+from natsfleet.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
 
 GLOBAL_ACCOUNT = "$G"
 

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
-from services.router.auth.directory import AuthDirectory, ListenerKind, User
-from services.shared.engine.native import is_reserved_subject
-from services.shared.engine.rules import compile_permissions
-from services.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.router.auth.directory import AuthDirectory, ListenerKind, User
+from natsfleet.shared.engine.native import is_reserved_subject
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
 
 
 class PermissionQuery(Struct, frozen=True, kw_only=True):

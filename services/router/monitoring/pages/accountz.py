@@ -8,14 +8,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.monitoring.pages.subsz import SublistInfo, sublist_stats
-from services.shared.config.options.accounts import AccountOptions, SubjectMapping
-from services.shared.config.options.imports_exports import Export, Import, ServiceImport, ServiceLatency
-from services.shared.engine.views import AccountView, PendingRequestView
-from services.shared.identity.jwt_validation import decode_unverified
-from services.shared.subjects.transform import local_filter
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.router.monitoring.pages.subsz import SublistInfo, sublist_stats
+from natsfleet.shared.config.options.accounts import AccountOptions, SubjectMapping
+from natsfleet.shared.config.options.imports_exports import Export, Import, ServiceImport, ServiceLatency
+from natsfleet.shared.engine.views import AccountView, PendingRequestView
+from natsfleet.shared.identity.jwt_validation import decode_unverified
+from natsfleet.shared.subjects.transform import local_filter
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.times import SECOND_NS, rfc3339
 
 
 class AccountzOptions(RequestOptions, frozen=True, kw_only=True):

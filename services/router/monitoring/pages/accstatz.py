@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.engine.views import AccountView
-from services.shared.process.steps import Steps, map_in_steps
-from services.shared.system.requests import RequestOptions
-from services.shared.system.server_info import ServerBlock
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.engine.views import AccountView
+from natsfleet.shared.process.steps import Steps, map_in_steps
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.system.server_info import ServerBlock
+from natsfleet.shared.wire.times import rfc3339
 
 
 class AccountStatzOptions(RequestOptions, frozen=True, kw_only=True):

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.identity.certificates import parse_certificate
-from services.shared.identity.errors import CertificateError
-from services.shared.net.tls_files import load_chain
-from services.shared.process.role_plan import (
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.identity.certificates import parse_certificate
+from natsfleet.shared.identity.errors import CertificateError
+from natsfleet.shared.net.tls_files import load_chain
+from natsfleet.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,

@@ -12,23 +12,23 @@ from typing import Annotated, Final
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from services.router.auth.directory import ConnectionType
-from services.router.connections.history import ClosedConnection
-from services.router.connections.metadata import ConnectionMetadata, decode_metadata
-from services.router.monitoring.pages.certificates import CertificateInfo
-from services.router.monitoring.pages.subsz import (
+from natsfleet.router.auth.directory import ConnectionType
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.connections.metadata import ConnectionMetadata, decode_metadata
+from natsfleet.router.monitoring.pages.certificates import CertificateInfo
+from natsfleet.router.monitoring.pages.subsz import (
     SubscriptionDetail,
     SubscriptionLists,
     SubszOptions,
     render_subscriptions,
 )
-from services.shared.engine.views import ConnectionView, RateView
-from services.shared.process.steps import Steps, convert_in_steps, filter_in_steps, map_in_steps
-from services.shared.subjects.tokens import is_valid_subject
-from services.shared.system.reports import Rates
-from services.shared.system.requests import EndpointError, RequestOptions
-from services.shared.wire.go_json.fields import GoType, Uint64
-from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
+from natsfleet.shared.engine.views import ConnectionView, RateView
+from natsfleet.shared.process.steps import Steps, convert_in_steps, filter_in_steps, map_in_steps
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.system.reports import Rates
+from natsfleet.shared.system.requests import EndpointError, RequestOptions
+from natsfleet.shared.wire.go_json.fields import GoType, Uint64
+from natsfleet.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 LIMIT_DEFAULT: Final = 1024
 OPEN, CLOSED, ALL = 0, 1, 2

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from services.router.monitoring.pages.accstatz import Volume
-from services.router.monitoring.pages.connz import Clock, ConnectionInfo
-from services.router.monitoring.pages.subsz import SubscriptionDetail, render_subscriptions
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.views import ConnectionView, InterestMode, SubscriptionView
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
+from natsfleet.router.monitoring.pages.accstatz import Volume
+from natsfleet.router.monitoring.pages.connz import Clock, ConnectionInfo
+from natsfleet.router.monitoring.pages.subsz import SubscriptionDetail, render_subscriptions
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.views import ConnectionView, InterestMode, SubscriptionView
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
+    from natsfleet.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
 INTEREST_ONLY_THRESHOLD: Final = 1000
 """Number of no-interest subjects after which an account switches to interest-only mode."""
 

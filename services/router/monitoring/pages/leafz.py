@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from services.router.monitoring.pages.connz import RateLimitInfo, describe_rate_limit
-from services.shared.engine.views import ConnectionView
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.times import format_go_duration
+from natsfleet.router.monitoring.pages.connz import RateLimitInfo, describe_rate_limit
+from natsfleet.shared.engine.views import ConnectionView
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.registry import LeafPeer
+    from natsfleet.router.leafnodes.registry import LeafPeer
 
 
 class LeafzOptions(RequestOptions, frozen=True, kw_only=True):

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.router.auth.directory import AUTH_TIMEOUT_NS
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.cluster import RemoteGatewayOptions
-from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls import parse_gateway_url, parse_leaf_url, parse_route_url
-from services.shared.process.role_plan import (
+from natsfleet.router.auth.directory import AUTH_TIMEOUT_NS
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.shared.cluster.advertised import configured_cluster
+from natsfleet.shared.config.options.cluster import RemoteGatewayOptions
+from natsfleet.shared.config.options.leafnodes import RemoteOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.urls import parse_gateway_url, parse_leaf_url, parse_route_url
+from natsfleet.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,
@@ -23,10 +23,10 @@ from services.shared.process.role_plan import (
     WEBSOCKET_LISTENER,
     Identity,
 )
-from services.shared.wire.times import SECOND_NS, json_seconds, rfc3339
+from natsfleet.shared.wire.times import SECOND_NS, json_seconds, rfc3339
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
 TLS_TIMEOUT_NS: Final = 2 * SECOND_NS
 
 
@@ -209,7 +209,7 @@ def leaf_block(config: ActiveConfig) -> LeafBlock:
     if options is None or not options.port:
         return LeafBlock(remotes=remotes)
     # Lazy import: only needed with leafnodes.
-    from services.router.leafnodes.policy import leaf_auth_timeout_ns
+    from natsfleet.router.leafnodes.policy import leaf_auth_timeout_ns
 
     return LeafBlock(
         host=options.host,

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import msgspec
 
-from services.router.connections.history import sum_login_failures
-from services.router.monitoring.sources import MonitoringSources
-from services.shared.config.options.node import Options
-from services.shared.config.tls_blocks import list_tls_blocks
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
-from services.shared.linux.usage import boot_time_s, can_open_file, node_usage
-from services.shared.net.tls_files import read_file
-from services.shared.process.role_plan import RolePlan
-from services.shared.system.harms import merge_harms
-from services.shared.system.reports import FINDINGS_MAX, Enrolment, Expiry, LimitUse, Process, RouterReport
-from services.shared.telemetry.release import PRODUCT_VERSION
-from services.shared.wire.text_files import decode_trimmed_lines
+from natsfleet.router.connections.history import sum_login_failures
+from natsfleet.router.monitoring.sources import MonitoringSources
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.tls_blocks import list_tls_blocks
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import extract_jwt, verify_jwt
+from natsfleet.shared.linux.usage import boot_time_s, can_open_file, node_usage
+from natsfleet.shared.net.tls_files import read_file
+from natsfleet.shared.process.role_plan import RolePlan
+from natsfleet.shared.system.harms import merge_harms
+from natsfleet.shared.system.reports import FINDINGS_MAX, Enrolment, Expiry, LimitUse, Process, RouterReport
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.shared.wire.text_files import decode_trimmed_lines
 
 
 def visible_servers(sources: MonitoringSources, options: Options, *, cluster: str) -> dict[str, str]:

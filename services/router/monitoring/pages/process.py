@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.router.monitoring.sources import ProfilezOptions
-from services.shared.engine.views import Totals
-from services.shared.system.jetstream_status import NodeConfig, UsageStats
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.router.monitoring.sources import ProfilezOptions
+from natsfleet.shared.engine.views import Totals
+from natsfleet.shared.system.jetstream_status import NodeConfig, UsageStats
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 
 class IpqueueszOptions(RequestOptions, frozen=True, kw_only=True):

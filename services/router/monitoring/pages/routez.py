@@ -8,17 +8,17 @@ from typing import TypeAlias
 from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
-from services.router.monitoring.pages.accstatz import Volume
-from services.router.monitoring.pages.connz import Clock
-from services.router.monitoring.pages.subsz import SubscriptionDetail, subscription_detail
-from services.shared.cluster.compression import reported_mode
-from services.shared.cluster.routes.local_server import permission_to_json
-from services.shared.cluster.routes.peer import Peer
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.views import ConnectionView, SubscriptionView
-from services.shared.identity.permissions import Permissions
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
+from natsfleet.router.monitoring.pages.accstatz import Volume
+from natsfleet.router.monitoring.pages.connz import Clock
+from natsfleet.router.monitoring.pages.subsz import SubscriptionDetail, subscription_detail
+from natsfleet.shared.cluster.compression import reported_mode
+from natsfleet.shared.cluster.routes.local_server import permission_to_json
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.views import ConnectionView, SubscriptionView
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 Row: TypeAlias = tuple[Peer, ConnectionView, str]
 """A route's peer, connection view and compression mode."""

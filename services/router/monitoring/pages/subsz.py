@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Sequence
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from services.shared.engine.views import SublistStats, SubscriptionView
-from services.shared.system.requests import RequestOptions
-from services.shared.wire.times import rfc3339
+from natsfleet.shared.engine.views import SublistStats, SubscriptionView
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.wire.times import rfc3339
 
 
 def sort_by_sid(subscriptions: Iterable[SubscriptionView]) -> list[SubscriptionView]:

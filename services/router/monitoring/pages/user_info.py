@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.router.auth.directory import AuthDirectory, User
-from services.router.connections.metadata import ConnectionMetadata
-from services.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.router.auth.directory import AuthDirectory, User
+from natsfleet.router.connections.metadata import ConnectionMetadata
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
 
 
 class SubjectRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -50,7 +50,7 @@ def user_info(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns:
 
 
 def _jwt_user(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns: int) -> User | None:
-    from services.router.auth.jwt_validation import InvalidJwtError, validate_user_jwt  # Lazy import.
+    from natsfleet.router.auth.jwt_validation import InvalidJwtError, validate_user_jwt  # Lazy import.
 
     try:
         return validate_user_jwt(metadata.jwt, directory=directory, address=metadata.auth_ip, now_ns=now_ns)

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import asdict, astuple, replace
 
-from services.router.auth.directory import default_auth_timeout_ns
-from services.router.monitoring.pages.accstatz import Volume
-from services.router.monitoring.pages.connz import ProxyInfo
-from services.router.monitoring.pages.gatewayz import GatewayStat
-from services.router.monitoring.pages.listeners import (
+from natsfleet.router.auth.directory import default_auth_timeout_ns
+from natsfleet.router.monitoring.pages.accstatz import Volume
+from natsfleet.router.monitoring.pages.connz import ProxyInfo
+from natsfleet.router.monitoring.pages.gatewayz import GatewayStat
+from natsfleet.router.monitoring.pages.listeners import (
     ActiveConfig,
     ClusterBlock,
     GatewayBlock,
@@ -29,21 +29,21 @@ from services.router.monitoring.pages.listeners import (
     verifies_clients,
     websocket_block,
 )
-from services.router.monitoring.pages.routez import RouteStat
-from services.shared.engine.views import CountsByKind, Totals
-from services.shared.identity.jwt_validation import decode_unverified
-from services.shared.process.role_plan import (
+from natsfleet.router.monitoring.pages.routez import RouteStat
+from natsfleet.shared.engine.views import CountsByKind, Totals
+from natsfleet.shared.identity.jwt_validation import decode_unverified
+from natsfleet.shared.process.role_plan import (
     NATS_LISTENER,
 )
-from services.shared.system.jetstream_status import DiskWaitStats, JetStreamSummary
-from services.shared.system.requests import RequestOptions
-from services.shared.system.server_info import render_feature_flags
-from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
-from services.shared.wire.json_text import json_number
-from services.shared.wire.times import format_uptime, json_seconds, rfc3339
+from natsfleet.shared.system.jetstream_status import DiskWaitStats, JetStreamSummary
+from natsfleet.shared.system.requests import RequestOptions
+from natsfleet.shared.system.server_info import render_feature_flags
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+from natsfleet.shared.wire.json_text import json_number
+from natsfleet.shared.wire.times import format_uptime, json_seconds, rfc3339
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
 
 
 class VarzOptions(RequestOptions, frozen=True, kw_only=True):

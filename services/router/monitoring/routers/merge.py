@@ -8,13 +8,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from services.router.monitoring.explain import delivery
-from services.router.monitoring.pages import connz, subsz
-from services.shared.config.units import parse_duration_ns
-from services.shared.system.requests import OptionsError, parse_request_options
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json
+from natsfleet.router.monitoring.explain import delivery
+from natsfleet.router.monitoring.pages import connz, subsz
+from natsfleet.shared.config.units import parse_duration_ns
+from natsfleet.shared.system.requests import OptionsError, parse_request_options
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json
 
 _PageOptions: TypeAlias = connz.ConnzOptions | subsz.SubszOptions
 _LISTS: Final[Mapping[str, type[_PageOptions]]] = {

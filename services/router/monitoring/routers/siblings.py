@@ -13,14 +13,14 @@ from typing import Final, Protocol, TypeAlias
 import msgspec
 import trio
 
-from services.router.connections.counts import Count
-from services.router.monitoring.counters import Counters
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.engine.native import ForwardingEngine
-from services.shared.net.replies import PendingRequests
-from services.shared.role_link.info import info_line
-from services.shared.telemetry.log import Logger
-from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
+from natsfleet.router.connections.counts import Count
+from natsfleet.router.monitoring.counters import Counters
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.net.replies import PendingRequests
+from natsfleet.shared.role_link.info import info_line
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
 
 QUERY_TIMEOUT_S: Final = 1.5
 POLL_S: Final = 1.0

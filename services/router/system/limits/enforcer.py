@@ -13,19 +13,19 @@ import msgspec
 import trio
 from msgspec import Struct
 
-from services.router.connections.counts import Count
-from services.router.connections.metadata import decode_metadata, log_prefix_from_metadata
-from services.router.lifecycle.core import RouterCore
-from services.router.system.limits.surplus import ConnectionPage, ConnzResponse, select_surplus
-from services.router.system.peer_requests import PeerRequests
-from services.shared.identity.permissions import UNLIMITED
-from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.telemetry.boundary import Boundary
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.connections.counts import Count
+from natsfleet.router.connections.metadata import decode_metadata, log_prefix_from_metadata
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.limits.surplus import ConnectionPage, ConnzResponse, select_surplus
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.registry import LeafPeer
+    from natsfleet.router.leafnodes.registry import LeafPeer
 
 RESPONSE_TIMEOUT_S: Final = 2.0
 RETRY_FIRST_S: Final = 0.1

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from services.router.connections.counts import ZERO, Count, ReportedCounts
-from services.shared.system.heartbeat import ACCOUNT_INTERVAL_NS, SECOND_NS
-from services.shared.system.known_servers import SERVER_TIMEOUT_NS, SERVERS_MAX
+from natsfleet.router.connections.counts import ZERO, Count, ReportedCounts
+from natsfleet.shared.system.heartbeat import ACCOUNT_INTERVAL_NS, SECOND_NS
+from natsfleet.shared.system.known_servers import SERVER_TIMEOUT_NS, SERVERS_MAX
 
 MISSED_PROBES_MAX: Final = 5
 """A server's connections stop counting once it has ignored this many probes in a row."""

@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec import Struct
 
-from services.router.auth.usage_limits import USER_CONNECTIONS_EXCEEDED
-from services.router.lifecycle.core import RouterCore
-from services.router.system.events import SystemEvents
-from services.router.system.limits.enforcer import NO_LIMITS, LimitEnforcer, Node
-from services.router.system.limits.remote_servers import RemoteServers
-from services.router.system.limits.tracker import CountTracker, PeerLinks
-from services.router.system.limits.usage_exchange import UsageExchange
-from services.router.system.peer_requests import PeerRequests
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.router.auth.usage_limits import USER_CONNECTIONS_EXCEEDED
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.events import SystemEvents
+from natsfleet.router.system.limits.enforcer import NO_LIMITS, LimitEnforcer, Node
+from natsfleet.router.system.limits.remote_servers import RemoteServers
+from natsfleet.router.system.limits.tracker import CountTracker, PeerLinks
+from natsfleet.router.system.limits.usage_exchange import UsageExchange
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.registry import LeafPeer
-    from services.router.monitoring.routers.siblings import CountsChanged, Siblings
+    from natsfleet.router.leafnodes.registry import LeafPeer
+    from natsfleet.router.monitoring.routers.siblings import CountsChanged, Siblings
 
 _FIRST_ROUTER: Final = ""
 """The source of all remote counts in an additional router."""
@@ -124,8 +124,8 @@ class AccountLimits:
     async def _list(self, account: str, body: bytes) -> bytes:
         if self._siblings is None:
             return self._router.respond(account, body)
-        from services.router.monitoring.routers.merge import MergedRequest
-        from services.router.monitoring.routers.siblings import Query
+        from natsfleet.router.monitoring.routers.merge import MergedRequest
+        from natsfleet.router.monitoring.routers.siblings import Query
 
         merged = MergedRequest("ACCOUNT.CONNZ", body)
         others = await self._siblings.query(Query(endpoint="ACCOUNT.CONNZ", account=account, body=merged.body))

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from services.router.connections.counts import Count
+from natsfleet.router.connections.counts import Count
 
 LEAFNODE_KIND: Final = "Leafnode"
 

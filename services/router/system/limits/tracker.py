@@ -10,10 +10,10 @@ import msgspec
 import trio
 from msgspec import Meta, Struct
 
-from services.router.connections.counts import Count
-from services.router.system.limits.remote_servers import RemoteServers
-from services.router.system.peer_requests import PeerRequests
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from natsfleet.router.connections.counts import Count
+from natsfleet.router.system.limits.remote_servers import RemoteServers
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
 
 CONNS_WILDCARD: Final = "$SYS.SERVER.ACCOUNT.*.CONNS"
 TICK_S: Final = 1.0

@@ -11,13 +11,13 @@ from typing import Final
 import msgspec
 import trio
 
-from services.router.auth.user_counts import Update
-from services.router.lifecycle.core import RouterCore
-from services.router.system.peer_requests import PeerRequests
-from services.shared.config.options.authorization import NO_USER_USAGE
-from services.shared.engine.handover import RateReports
-from services.shared.telemetry.boundary import Boundary
-from services.shared.wire.internal_subjects import LIST_USER_CONNECTIONS, RATE_DEMAND, USER_CONNECTIONS
+from natsfleet.router.auth.user_counts import Update
+from natsfleet.router.lifecycle.core import RouterCore
+from natsfleet.router.system.peer_requests import PeerRequests
+from natsfleet.shared.config.options.authorization import NO_USER_USAGE
+from natsfleet.shared.engine.handover import RateReports
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.wire.internal_subjects import LIST_USER_CONNECTIONS, RATE_DEMAND, USER_CONNECTIONS
 
 TICK_S: Final = 1.0
 

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.client.jetstream import JetStream
-from services.shared.wire.integers import parse_int64
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.wire.integers import parse_int64
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 _PREFIX: Final = "Natsfleet-Dead-Letter-"
 _RENAMED_PREFIX: Final = "Natsfleet-Original-"

@@ -12,13 +12,13 @@ from typing import Final
 import anyio
 import msgspec
 
-from services.shared.client.client import RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import RETRY_FOR_S, JetStream
-from services.shared.client.redrive.letters import Letter
-from services.shared.config.units import HOUR, SECOND
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.jetstream_values import CAUSES_KEY, TARGET_KEY, SequencePair
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import RETRY_FOR_S, JetStream
+from natsfleet.shared.client.redrive.letters import Letter
+from natsfleet.shared.config.units import HOUR, SECOND
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.jetstream_values import CAUSES_KEY, TARGET_KEY, SequencePair
 
 HOPS_MAX: Final = 6
 """The server moves a message eight times. The way back is one move, and another failure needs a further one."""

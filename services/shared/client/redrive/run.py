@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.client.redrive.letters import Letter, Selection, StoredMessage, get_message, parse_letter
-from services.shared.client.redrive.relay import Relay
-from services.shared.client.redrive.sender import RejectedError, Sender
-from services.shared.net.jetstream import StreamInfo
-from services.shared.wire.plurals import counted
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.client.redrive.letters import Letter, Selection, StoredMessage, get_message, parse_letter
+from natsfleet.shared.client.redrive.relay import Relay
+from natsfleet.shared.client.redrive.sender import RejectedError, Sender
+from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.wire.plurals import counted
 
 
 class Skipped(NamedTuple):

@@ -8,17 +8,17 @@ from typing import Final
 
 import msgspec
 
-from services.shared.client.client import RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream, retry
-from services.shared.client.redrive.letters import Header, Letter, get_message
-from services.shared.client.redrive.relay import HOPS_MAX, Relay
-from services.shared.net.jetstream import ConsumerInfo, StreamInfo
-from services.shared.subjects.tokens import matches
-from services.shared.subjects.transform import find_reference
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import ErrorInfo, is_valid_name
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
+from natsfleet.shared.client.redrive.letters import Header, Letter, get_message
+from natsfleet.shared.client.redrive.relay import HOPS_MAX, Relay
+from natsfleet.shared.net.jetstream import ConsumerInfo, StreamInfo
+from natsfleet.shared.subjects.tokens import matches
+from natsfleet.shared.subjects.transform import find_reference
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.jetstream_values import ErrorInfo, is_valid_name
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _PARTITION: Final = re.compile(r"\{\{\s*[pP]artition\s*\(.*\}\}")
 _HEADERS_BYTES_MAX: Final = 65_535

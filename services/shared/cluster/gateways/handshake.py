@@ -12,19 +12,19 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.cluster.gateways.protocol import (
+from natsfleet.shared.cluster.gateways.protocol import (
     GatewayInfo,
     parse_gateway_connect,
     parse_gateway_info,
 )
-from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-from services.shared.cluster.links.handshake import (
+from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+from natsfleet.shared.cluster.links.handshake import (
     CheckPassword,
     Credentials,
     Handshake,
     ServerConnect,
 )
-from services.shared.cluster.routes.handshake import (
+from natsfleet.shared.cluster.routes.handshake import (
     AcceptingHandshake,
     Failed,
     check_line_length,
@@ -33,8 +33,8 @@ from services.shared.cluster.routes.handshake import (
     reject,
     reject_unauthorized,
 )
-from services.shared.cluster.routes.protocol import LineBuffer, MalformedLineError
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.routes.protocol import LineBuffer, MalformedLineError
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 _GATEWAY_OPS: Final = (b"RS+", b"RS-", b"LS+", b"LS-", b"A+", b"A-", b"PING", b"PONG", b"INFO", b"+OK")
 """Operations a peer may send after accepting the connection."""

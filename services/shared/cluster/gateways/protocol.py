@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.cluster.links.handshake import ServerConnect
-from services.shared.cluster.routes.protocol import (
+from natsfleet.shared.cluster.links.handshake import ServerConnect
+from natsfleet.shared.cluster.routes.protocol import (
     SERVER_PROTOCOL,
     TRACING_PROTOCOL,
     FieldReader,
@@ -20,7 +20,7 @@ from services.shared.cluster.routes.protocol import (
     render,
     render_connect,
 )
-from services.shared.config.urls import join_host_port
+from natsfleet.shared.config.urls import join_host_port
 
 GOSSIP: Final = 1
 ALL_INTEREST_STARTS: Final = 2

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.cluster.gateways.protocol import (
+from natsfleet.shared.cluster.gateways.protocol import (
     ALL_INTEREST_COMPLETE,
     ALL_INTEREST_STARTS,
     GOSSIP,
@@ -26,12 +26,12 @@ from services.shared.cluster.gateways.protocol import (
     render_gossip,
     render_info,
 )
-from services.shared.cluster.links.handshake import ServerConnect
-from services.shared.cluster.routes.mesh import SendLine
-from services.shared.cluster.routes.pool import Rejection
-from services.shared.config.urls import is_ip_address, parse_gateway_url
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.cluster.links.handshake import ServerConnect
+from natsfleet.shared.cluster.routes.mesh import SendLine
+from natsfleet.shared.cluster.routes.pool import Rejection
+from natsfleet.shared.config.urls import is_ip_address, parse_gateway_url
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 CLUSTERS_MAX: Final = 256
 """Limit on remote clusters, beyond which gossip about new ones is ignored."""

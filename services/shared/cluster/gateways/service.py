@@ -14,9 +14,9 @@ from typing import Any, Final, Protocol, TypeAlias, assert_never
 import trio
 from msgspec import Struct
 
-from services.shared.cluster.gateways.handshake import Established, InboundHandshake, OutboundHandshake
-from services.shared.cluster.gateways.protocol import parse_gateway_info, read_gateway_info
-from services.shared.cluster.gateways.remote_clusters import (
+from natsfleet.shared.cluster.gateways.handshake import Established, InboundHandshake, OutboundHandshake
+from natsfleet.shared.cluster.gateways.protocol import parse_gateway_info, read_gateway_info
+from natsfleet.shared.cluster.gateways.remote_clusters import (
     Action,
     ClusterPeer,
     Connection,
@@ -25,30 +25,30 @@ from services.shared.cluster.gateways.remote_clusters import (
     Solicit,
     SwitchInterestMode,
 )
-from services.shared.cluster.links.accept import accept_links
-from services.shared.cluster.links.dial import JITTER_S, RETRY_S, ErrorReporting, Link, dial, retry_after_s
-from services.shared.cluster.links.handshake import (
+from natsfleet.shared.cluster.links.accept import accept_links
+from natsfleet.shared.cluster.links.dial import JITTER_S, RETRY_S, ErrorReporting, Link, dial, retry_after_s
+from natsfleet.shared.cluster.links.handshake import (
     Credentials,
 )
-from services.shared.cluster.links.handshake_io import (
+from natsfleet.shared.cluster.links.handshake_io import (
     TIMED_OUT,
     run_handshake,
     send_error,
 )
-from services.shared.cluster.links.tls import LinkTls
-from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Failed
-from services.shared.cluster.routes.mesh import SendLine
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.config.options.cluster import GatewayOptions
-from services.shared.config.urls import RouteUrl, parse_gateway_url
-from services.shared.engine.layers import Layers
-from services.shared.identity.passwords import is_bcrypt
-from services.shared.net.tls import UNPINNED_TEXT
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.cluster.links.tls import LinkTls
+from natsfleet.shared.cluster.routes.handshake import AUTH_TIMEOUT, Failed
+from natsfleet.shared.cluster.routes.mesh import SendLine
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.protocol import MalformedLineError
+from natsfleet.shared.config.options.cluster import GatewayOptions
+from natsfleet.shared.config.urls import RouteUrl, parse_gateway_url
+from natsfleet.shared.engine.layers import Layers
+from natsfleet.shared.identity.passwords import is_bcrypt
+from natsfleet.shared.net.tls import UNPINNED_TEXT
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 MOVE_TIMEOUT_S: Final = 3.0
 """How long a node in lame duck mode waits for remote servers to leave, and how long they keep a replaced connection."""

@@ -8,12 +8,12 @@ from typing import Final
 
 import trio
 
-from services.shared.cluster.links.dial import RETRY_S, Link, LinkError, format_socket_error
-from services.shared.cluster.links.tls import LinkTlsError
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.links.dial import RETRY_S, Link, LinkError, format_socket_error
+from natsfleet.shared.cluster.links.tls import LinkTlsError
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 HANDSHAKES_MAX: Final = 256
 """Maximum concurrent inbound handshakes on one listener."""

@@ -12,9 +12,9 @@ from typing import Final, TypeVar
 import trio
 from msgspec import Struct
 
-from services.shared.config.options.cluster import DIAL_TIMEOUT_NS
-from services.shared.config.urls import join_host_port
-from services.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.config.options.cluster import DIAL_TIMEOUT_NS
+from natsfleet.shared.config.urls import join_host_port
+from natsfleet.shared.net.layered_stream import LayeredStream
 
 RETRY_S: Final = 1.0
 RETRY_MAX_S: Final = 30.0

@@ -7,7 +7,7 @@ from typing import Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.telemetry.redaction import repr_without
 
 _Outcome = TypeVar("_Outcome")
 
@@ -90,7 +90,7 @@ def check_credentials(expected: Credentials, connect: ServerConnect) -> bool | C
     """Check the credentials in CONNECT. Return `CheckPassword` if a bcrypt check is needed."""
     if not expected.user:
         return True
-    from services.shared.identity.passwords import is_bcrypt, matches_plain
+    from natsfleet.shared.identity.passwords import is_bcrypt, matches_plain
 
     user = matches_plain(stored=expected.user, provided=connect.user)
     if (

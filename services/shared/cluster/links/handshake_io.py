@@ -7,12 +7,12 @@ from typing import Final, TypeVar
 
 import trio
 
-from services.shared.cluster.links.dial import LinkError
-from services.shared.cluster.links.handshake import CheckPassword, Handshake, Request, StartCompression, StartTls
-from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.password_checks import password_checks
-from services.shared.wire.lines import encode_line, escape
+from natsfleet.shared.cluster.links.dial import LinkError
+from natsfleet.shared.cluster.links.handshake import CheckPassword, Handshake, Request, StartCompression, StartTls
+from natsfleet.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.net.password_checks import password_checks
+from natsfleet.shared.wire.lines import encode_line, escape
 
 STEP_TIMEOUT_S: Final = 2.0
 """The default time for the peer to answer, beyond the allowance for the link's round trip."""

@@ -8,15 +8,15 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.cluster.certificate_auth import CertificateAuth
-from services.shared.cluster.links.dial import LinkError
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls import is_ip_address
-from services.shared.engine.native import TlsClient, TlsError, TlsServer, TlsSession
-from services.shared.identity.certificates import parse_certificate
-from services.shared.identity.errors import CertificateError
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import (
+from natsfleet.shared.cluster.certificate_auth import CertificateAuth
+from natsfleet.shared.cluster.links.dial import LinkError
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.urls import is_ip_address
+from natsfleet.shared.engine.native import TlsClient, TlsError, TlsServer, TlsSession
+from natsfleet.shared.identity.certificates import parse_certificate
+from natsfleet.shared.identity.errors import CertificateError
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.net.tls import (
     NO_CHECKS,
     HandshakeChecks,
     TlsHandshakeError,

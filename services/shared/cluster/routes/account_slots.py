@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.cluster.routes.pool import PoolConfig
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.engine.native import ForwardingEngine
-from services.shared.wire.lines import escape_argument
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.cluster.routes.pool import PoolConfig
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.wire.lines import escape_argument
 
 
 def build_pool_config(

@@ -15,7 +15,7 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.cluster.links.dial import (
+from natsfleet.shared.cluster.links.dial import (
     JITTER_S,
     RETRY_S,
     ErrorReporting,
@@ -26,17 +26,17 @@ from services.shared.cluster.links.dial import (
     resolve,
     retry_after_s,
 )
-from services.shared.cluster.links.handshake import (
+from natsfleet.shared.cluster.links.handshake import (
     Credentials,
 )
-from services.shared.cluster.links.handshake_io import (
+from natsfleet.shared.cluster.links.handshake_io import (
     TIMED_OUT,
     run_handshake,
     send_error,
 )
-from services.shared.cluster.links.tls import LinkTls
-from services.shared.cluster.routes.addresses import SELF, RouteAddresses
-from services.shared.cluster.routes.handshake import (
+from natsfleet.shared.cluster.links.tls import LinkTls
+from natsfleet.shared.cluster.routes.addresses import SELF, RouteAddresses
+from natsfleet.shared.cluster.routes.handshake import (
     Established,
     Failed,
     OutboundHandshake,
@@ -44,15 +44,15 @@ from services.shared.cluster.routes.handshake import (
     RaftAgreed,
     duplicate_route,
 )
-from services.shared.cluster.routes.mesh import Dial, Mesh
-from services.shared.cluster.routes.pool import RouteKey
-from services.shared.cluster.routes.pool_connector import PoolConnector
-from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT
-from services.shared.cluster.routes.raft_connections import RaftConnections
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.urls import RouteUrl, is_ip_address, parse_route_url
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.cluster.routes.mesh import Dial, Mesh
+from natsfleet.shared.cluster.routes.pool import RouteKey
+from natsfleet.shared.cluster.routes.pool_connector import PoolConnector
+from natsfleet.shared.cluster.routes.protocol import GOSSIP_DEFAULT
+from natsfleet.shared.cluster.routes.raft_connections import RaftConnections
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.urls import RouteUrl, is_ip_address, parse_route_url
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import Logger
 
 HandshakeResult: TypeAlias = Established | Failed | str
 """A handshake outcome, or an error message if the connection failed."""

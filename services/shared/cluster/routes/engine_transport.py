@@ -6,22 +6,22 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.cluster.compression import is_s2_mode
-from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import RouteKey
-from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
-from services.shared.config.options.node import Options
-from services.shared.config.urls import parse_route_url
-from services.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
-from services.shared.engine.handover import ConnectOptions as ProtocolOptions
-from services.shared.engine.layers import Layers
-from services.shared.engine.limits import peer_timeouts
-from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.rules import compile_permissions
-from services.shared.net.tls import ChecksFor, no_checks
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.cluster.compression import is_s2_mode
+from natsfleet.shared.cluster.links.tls import LinkTls, build_mutual_tls
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.pool import RouteKey
+from natsfleet.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.urls import parse_route_url
+from natsfleet.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
+from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
+from natsfleet.shared.engine.layers import Layers
+from natsfleet.shared.engine.limits import peer_timeouts
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.net.tls import ChecksFor, no_checks
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 ROUTE_PAYLOAD_BYTES: Final = 64 << 20
 """Minimum payload limit on routes, because peers may have a higher `max_payload`."""
@@ -130,7 +130,7 @@ class EngineRouteTransport:
         """Return the server's hash in gateway reply subjects, or b"" without gateways."""
         if not self._gateways:
             return b""
-        from services.shared.cluster.reply_hashes import reply_hash
+        from natsfleet.shared.cluster.reply_hashes import reply_hash
 
         return reply_hash(server_id)
 

@@ -18,8 +18,8 @@ from typing import Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from services.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
-from services.shared.cluster.links.handshake import (
+from natsfleet.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
+from natsfleet.shared.cluster.links.handshake import (
     CheckPassword,
     Credentials,
     Handshake,
@@ -27,9 +27,9 @@ from services.shared.cluster.links.handshake import (
     StartCompression,
     check_credentials,
 )
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.pool import Rejection, RouteKey
-from services.shared.cluster.routes.protocol import (
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.pool import Rejection, RouteKey
+from natsfleet.shared.cluster.routes.protocol import (
     LineBuffer,
     MalformedLineError,
     RouteConnect,
@@ -38,8 +38,8 @@ from services.shared.cluster.routes.protocol import (
     parse_info,
     render,
 )
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 _ROUTE_OPS: Final = frozenset(
     (b"RS+", b"RS-", b"RMSG", b"HMSG", b"LS+", b"LS-", b"LMSG", b"PING", b"PONG", b"INFO", b"+OK")

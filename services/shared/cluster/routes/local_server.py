@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.cluster.routes.protocol import SERVER_PROTOCOL, render_connect
-from services.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.cluster.routes.protocol import SERVER_PROTOCOL, render_connect
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
 
 LEAF_ORIGIN_FLAGS: Final = {"lnoc": True, "lnocu": True, "ln": True}
 """Advertises support for operations that carry a leafnode's origin cluster."""

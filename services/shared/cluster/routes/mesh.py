@@ -11,14 +11,14 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.cluster.routes.local_server import LocalServer, build_info_fields, connect_line
-from services.shared.cluster.routes.peer import Peer, encode_gossip
-from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, Rejection, RouteKey, routes_to_dial
-from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, GOSSIP_DISABLED, GOSSIP_OVERRIDE, RouteInfo, render
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
-from services.shared.wire.quote import quote
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.cluster.routes.local_server import LocalServer, build_info_fields, connect_line
+from natsfleet.shared.cluster.routes.peer import Peer, encode_gossip
+from natsfleet.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, Rejection, RouteKey, routes_to_dial
+from natsfleet.shared.cluster.routes.protocol import GOSSIP_DEFAULT, GOSSIP_DISABLED, GOSSIP_OVERRIDE, RouteInfo, render
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.internal_subjects import CLUSTER_PROTOCOL
+from natsfleet.shared.wire.quote import quote
 
 RESERVED_NAME: Final = "_"
 NO_POOLING: Final = PoolConfig()

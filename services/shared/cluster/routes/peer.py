@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.cluster.compression import OFF
-from services.shared.cluster.routes.pool import FIRST_SLOT, RouteKey
-from services.shared.cluster.routes.protocol import (
+from natsfleet.shared.cluster.compression import OFF
+from natsfleet.shared.cluster.routes.pool import FIRST_SLOT, RouteKey
+from natsfleet.shared.cluster.routes.protocol import (
     GOSSIP_DEFAULT,
     GOSSIP_DISABLED,
     GOSSIP_OVERRIDE,

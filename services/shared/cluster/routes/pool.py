@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.cluster.routes.protocol import RouteInfo
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.quote import quote
+from natsfleet.shared.cluster.routes.protocol import RouteInfo
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.quote import quote
 
 POOL_SIZE_MAX: Final = 64
 """Cap on the pool size that a peer can request."""

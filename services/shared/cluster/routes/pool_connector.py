@@ -11,9 +11,9 @@ from typing import Final, TypeAlias
 
 import trio
 
-from services.shared.cluster.links.dial import JITTER_S, RETRY_MAX_S, RETRY_S
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.pool import RouteKey
+from natsfleet.shared.cluster.links.dial import JITTER_S, RETRY_MAX_S, RETRY_S
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.pool import RouteKey
 
 INBOUND_GRACE_S: Final = 0.25
 """Time given to a peer that dialed first to open the rest of the pool itself."""

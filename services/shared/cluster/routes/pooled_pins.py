@@ -9,10 +9,10 @@ from typing import Final
 
 import trio
 
-from services.shared.cluster.routes.engine_transport import EngineRouteTransport
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import RouteKey, slot_of
+from natsfleet.shared.cluster.routes.engine_transport import EngineRouteTransport
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.pool import RouteKey, slot_of
 
 DEDICATED_WAIT_S: Final = 2.0
 """How long a new route of the pool leaves the pinned accounts to their own routes, so that they need not move."""

@@ -8,9 +8,9 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
-from services.shared.cluster.links.handshake import ServerConnect
-from services.shared.telemetry.release import PRODUCT
-from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+from natsfleet.shared.cluster.links.handshake import ServerConnect
+from natsfleet.shared.telemetry.release import PRODUCT
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 ASYNC_INFO_PROTOCOL: Final = 1
 TRACING_PROTOCOL: Final = 3

@@ -13,14 +13,14 @@ from typing import Final, NamedTuple, TypeAlias
 
 import trio
 
-from services.shared.cluster.compression import is_s2_mode
-from services.shared.cluster.links.dial import JITTER_S, RETRY_MAX_S, RETRY_S, Link, LinkError, retry_after_s
-from services.shared.cluster.routes.handshake import RaftAgreed
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.pool_connector import PoolConnector
-from services.shared.engine.native import spki_sha256
-from services.shared.net.raft_handover import RECEIVED_BYTES_MAX, RaftPeer, pass_connection
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.cluster.compression import is_s2_mode
+from natsfleet.shared.cluster.links.dial import JITTER_S, RETRY_MAX_S, RETRY_S, Link, LinkError, retry_after_s
+from natsfleet.shared.cluster.routes.handshake import RaftAgreed
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.pool_connector import PoolConnector
+from natsfleet.shared.engine.native import spki_sha256
+from natsfleet.shared.net.raft_handover import RECEIVED_BYTES_MAX, RaftPeer, pass_connection
+from natsfleet.shared.telemetry.log import Logger
 
 OFFER_TIMEOUT_S: Final = 1.5
 """How long a connection waits for a JetStream role that is starting. The dialing side waits 2 s for its +OK."""

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from services.shared.cluster.compression import needs_reconnect
-from services.shared.cluster.routes.mesh import Drop
-from services.shared.cluster.routes.peer import Peer
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.compression import needs_reconnect
+from natsfleet.shared.cluster.routes.mesh import Drop
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 class RouteChanges(Struct, frozen=True, kw_only=True):

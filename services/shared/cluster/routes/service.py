@@ -12,43 +12,43 @@ from typing import Any, Final, Protocol, assert_never
 
 import trio
 
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.cluster.links.accept import accept_links
-from services.shared.cluster.links.dial import Link, LinkError
-from services.shared.cluster.links.handshake import (
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.cluster.links.accept import accept_links
+from natsfleet.shared.cluster.links.dial import Link, LinkError
+from natsfleet.shared.cluster.links.handshake import (
     CheckPassword,
     Credentials,
     check_credentials,
 )
-from services.shared.cluster.links.handshake_io import (
+from natsfleet.shared.cluster.links.handshake_io import (
     STEP_TIMEOUT_S,
     run_handshake,
     run_password_check,
 )
-from services.shared.cluster.routes.dialer import DialTarget, HandshakeResult, RouteDialer, RouteSettings, reject_peer
-from services.shared.cluster.routes.engine_transport import EngineRouteTransport
-from services.shared.cluster.routes.handshake import (
+from natsfleet.shared.cluster.routes.dialer import DialTarget, HandshakeResult, RouteDialer, RouteSettings, reject_peer
+from natsfleet.shared.cluster.routes.engine_transport import EngineRouteTransport
+from natsfleet.shared.cluster.routes.handshake import (
     AUTH_TIMEOUT,
     Established,
     InboundHandshake,
     RaftAgreed,
     duplicate_route,
 )
-from services.shared.cluster.routes.local_server import LocalServer
-from services.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, ResendInterest, SendLine
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import PoolConfig, Rejection, RouteKey
-from services.shared.cluster.routes.pool_connector import PoolConnector
-from services.shared.cluster.routes.pooled_pins import PooledPins
-from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLineError, parse_info
-from services.shared.cluster.routes.raft_connections import RaftConnections
-from services.shared.cluster.routes.reload import diff_routes
-from services.shared.config.urls import parse_route_url
-from services.shared.net.tls import UNPINNED_TEXT
-from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.routes.local_server import LocalServer
+from natsfleet.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, ResendInterest, SendLine
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.pool import PoolConfig, Rejection, RouteKey
+from natsfleet.shared.cluster.routes.pool_connector import PoolConnector
+from natsfleet.shared.cluster.routes.pooled_pins import PooledPins
+from natsfleet.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLineError, parse_info
+from natsfleet.shared.cluster.routes.raft_connections import RaftConnections
+from natsfleet.shared.cluster.routes.reload import diff_routes
+from natsfleet.shared.config.urls import parse_route_url
+from natsfleet.shared.net.tls import UNPINNED_TEXT
+from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 PROBE_TIMEOUT_S: Final = 2.0
 """Time for an existing route to answer a PING after its server opens a duplicate."""

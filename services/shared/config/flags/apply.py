@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.node import Options
 
 if TYPE_CHECKING:
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 
 _FIELDS: Final = {
@@ -82,11 +82,11 @@ def apply_flags(options: Options, flags: FlagOverrides) -> Options:
     changed: Fields = {target: value for name, target in _FIELDS.items() if (value := getattr(flags, name)) is not None}
     options = apply_fields(options, changed)
     if any(getattr(flags, name) is not None for name in _CLUSTER_FLAGS):
-        from services.shared.config.flags.cluster import with_cluster_flags
+        from natsfleet.shared.config.flags.cluster import with_cluster_flags
 
         options = with_cluster_flags(options, flags)
     if flags.jetstream is not None:
-        from services.shared.config.options.jetstream import JetStreamOptions
+        from natsfleet.shared.config.options.jetstream import JetStreamOptions
 
         options = replace(
             options,
@@ -114,7 +114,7 @@ def _tls_files(flags: FlagOverrides) -> bool:
 
 def _tls(flags: FlagOverrides) -> TlsOptions:
     """Build TLS options from the flags: one certificate and an optional CA."""
-    from services.shared.config.options.tls import TlsCertificate, TlsOptions
+    from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
 
     if not flags.tls_cert:
         raise ValidationError("TLS Server certificate must be present and valid")

@@ -6,11 +6,11 @@ from urllib.parse import unquote, urlsplit
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.node import Options
-from services.shared.config.urls import parse_route_url
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.urls import parse_route_url
 
 
 def with_cluster_flags(options: Options, flags: FlagOverrides) -> Options:

@@ -6,7 +6,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.telemetry.redaction import repr_without
 
 
 class FlagOverrides(Struct, frozen=True, kw_only=True):

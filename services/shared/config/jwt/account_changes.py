@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.node import Options
 
 
 class AccountChanges(Struct, frozen=True, kw_only=True):

@@ -8,18 +8,18 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
-from services.shared.config.account_hashes import (
+from natsfleet.shared.config.account_hashes import (
     AccountHashError,
     AccountNames,
     expand_export,
     expand_hashes,
     expand_import,
 )
-from services.shared.config.errors import ParseError
-from services.shared.config.jwt.account_rules import PERCENT, account_errors
-from services.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_activation, parse_sampling
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.accounts import (
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.config.jwt.account_rules import PERCENT, account_errors
+from natsfleet.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_activation, parse_sampling
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.accounts import (
     AccountClaims,
     AccountJetStream,
     AccountLimits,
@@ -31,8 +31,8 @@ from services.shared.config.options.accounts import (
     SigningKey,
     SubjectMapping,
 )
-from services.shared.config.options.authorization import NO_USER_USAGE, UserUsage
-from services.shared.config.options.imports_exports import (
+from natsfleet.shared.config.options.authorization import NO_USER_USAGE, UserUsage
+from natsfleet.shared.config.options.imports_exports import (
     Export,
     Import,
     ServiceExport,
@@ -41,15 +41,15 @@ from services.shared.config.options.imports_exports import (
     StreamExport,
     StreamImport,
 )
-from services.shared.config.units import parse_integer
-from services.shared.identity.claim_rules import parse_revocations
-from services.shared.identity.errors import ClaimsError, ClaimsRuleError
-from services.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.identity.permissions import UNLIMITED
-from services.shared.identity.user_limits import get_limit, parse_permission_claims
-from services.shared.subjects.transform import find_mapping_error, number_wildcards
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.units import parse_integer
+from natsfleet.shared.identity.claim_rules import parse_revocations
+from natsfleet.shared.identity.errors import ClaimsError, ClaimsRuleError
+from natsfleet.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.identity.user_limits import get_limit, parse_permission_claims
+from natsfleet.shared.subjects.transform import find_mapping_error, number_wildcards
+from natsfleet.shared.wire.quote import quote
 
 _NAMESPACE: Final = "natsfleet:"
 _PREFIXES: Final = (f"{_NAMESPACE}max-", f"{_NAMESPACE}user-max-")

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from services.shared.config.jwt.import_export_rules import export_errors, import_errors
-from services.shared.identity.claim_rules import info_errors, permission_errors, subject_errors
-from services.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.identity.permissions import UNLIMITED
-from services.shared.subjects.tokens import has_wildcard
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.jwt.import_export_rules import export_errors, import_errors
+from natsfleet.shared.identity.claim_rules import info_errors, permission_errors, subject_errors
+from natsfleet.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.subjects.tokens import has_wildcard
+from natsfleet.shared.wire.quote import quote
 
 PERCENT: Final = 100
 ANY_ACCOUNT: Final = "*"

@@ -14,12 +14,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.jwt.account_claims import build_account_options
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import decode_unverified, get_claim, get_objects, verify_jwt
-from services.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.config.jwt.account_claims import build_account_options
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import decode_unverified, get_claim, get_objects, verify_jwt
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
 
 CACHE_SIZE: Final = 1 << 14
 """Number of parsed JWTs to cache. Signature verification dominates the cost of loading an account."""

@@ -7,15 +7,15 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import Activation, Export, ValidityPeriod
-from services.shared.identity.claim_rules import info_errors, is_revoked, subject_errors
-from services.shared.identity.errors import ClaimsError, ClaimsRuleError
-from services.shared.identity.jwt_validation import get_claim, verify_jwt
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.subjects.cover_index import TOO_MANY_LAYOUTS, CoverIndex
-from services.shared.subjects.tokens import covers, has_full_wildcard, has_wildcard, wildcard_count
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.imports_exports import Activation, Export, ValidityPeriod
+from natsfleet.shared.identity.claim_rules import info_errors, is_revoked, subject_errors
+from natsfleet.shared.identity.errors import ClaimsError, ClaimsRuleError
+from natsfleet.shared.identity.jwt_validation import get_claim, verify_jwt
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.subjects.cover_index import TOO_MANY_LAYOUTS, CoverIndex
+from natsfleet.shared.subjects.tokens import covers, has_full_wildcard, has_wildcard, wildcard_count
+from natsfleet.shared.wire.quote import quote
 
 STREAM: Final = "stream"
 SERVICE: Final = "service"

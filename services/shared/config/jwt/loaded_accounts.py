@@ -14,13 +14,13 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
-from services.shared.config.jwt.active_accounts import cache_parsed, find_exporters, find_reachable, parse_account_jwt
-from services.shared.config.jwt.pushed_accounts import with_changed_accounts
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import Export
-from services.shared.config.options.node import Options
-from services.shared.identity.errors import ClaimsError
+from natsfleet.shared.config.jwt.account_changes import AccountChanges, AccountTable
+from natsfleet.shared.config.jwt.active_accounts import cache_parsed, find_exporters, find_reachable, parse_account_jwt
+from natsfleet.shared.config.jwt.pushed_accounts import with_changed_accounts
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.imports_exports import Export
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.errors import ClaimsError
 
 _ExportT = TypeVar("_ExportT", bound=Export)
 

@@ -8,18 +8,18 @@ from typing import TypeAlias
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.shared.config.errors import FileError, ValidationError, describe_os_error
-from services.shared.config.jwt.active_accounts import (
+from natsfleet.shared.config.errors import FileError, ValidationError, describe_os_error
+from natsfleet.shared.config.jwt.active_accounts import (
     accounts_named_by_links,
     find_active_accounts,
     find_exporters,
     parse_account_jwt,
 )
-from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.node import Options
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import read_issue_time_s, verify_jwt
+from natsfleet.shared.config.jwt.trusted_accounts import with_trusted_accounts
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import read_issue_time_s, verify_jwt
 
 
 class StoredJwts(Struct, frozen=True, kw_only=True):

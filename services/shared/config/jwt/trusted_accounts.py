@@ -12,13 +12,13 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.import_validation import AccountExports, find_invalid_imports
-from services.shared.config.jwt.import_export_rules import find_activation_problem, list_signing_keys
-from services.shared.config.options.accounts import AccountClaims, AccountOptions
-from services.shared.config.options.imports_exports import Export, InactiveImport, ServiceImport, StreamImport
-from services.shared.config.options.node import Options
-from services.shared.identity.jwt_validation import decode_unverified, get_claim, get_strings
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.import_validation import AccountExports, find_invalid_imports
+from natsfleet.shared.config.jwt.import_export_rules import find_activation_problem, list_signing_keys
+from natsfleet.shared.config.options.accounts import AccountClaims, AccountOptions
+from natsfleet.shared.config.options.imports_exports import Export, InactiveImport, ServiceImport, StreamImport
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.jwt_validation import decode_unverified, get_claim, get_strings
 
 URL_RESOLVER: Final = "URL"
 PLACEHOLDER_CLAIMS: Final = AccountClaims(jwt="", issuer="")

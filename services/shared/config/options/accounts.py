@@ -4,12 +4,12 @@ from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Struct
 
-from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
-from services.shared.config.options.fields import Derived, Group, Option
+from natsfleet.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from natsfleet.shared.config.options.fields import Derived, Group, Option
 
 if TYPE_CHECKING:
-    from services.shared.config.options.authorization import UserOptions
-    from services.shared.config.options.imports_exports import (
+    from natsfleet.shared.config.options.authorization import UserOptions
+    from natsfleet.shared.config.options.imports_exports import (
         Activation,
         Import,
         InactiveImport,
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
         StreamExport,
         StreamImport,
     )
-    from services.shared.identity.claim_rules import Revocations
-    from services.shared.identity.permissions import Permissions
+    from natsfleet.shared.identity.claim_rules import Revocations
+    from natsfleet.shared.identity.permissions import Permissions
 
 
 class MappingDestination(Struct, frozen=True, kw_only=True):

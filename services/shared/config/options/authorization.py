@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Derived, Group, Logged, Option, Reload, Restart
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.options.fields import Derived, Group, Logged, Option, Reload, Restart
+from natsfleet.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
-    from services.shared.identity.permissions import Permissions
+    from natsfleet.shared.identity.permissions import Permissions
 
 
 class Rates(Struct, frozen=True, kw_only=True):

@@ -4,14 +4,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Derived, Option
-from services.shared.config.units import SECOND
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.options.fields import Derived, Option
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
-    from services.shared.config.options.tls import TlsOptions
-    from services.shared.config.urls import RouteUrl
-    from services.shared.identity.permissions import Permissions
+    from natsfleet.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.urls import RouteUrl
+    from natsfleet.shared.identity.permissions import Permissions
 
 DEFAULT_RTT_THRESHOLDS_NS: Final = (10_000_000, 50_000_000, 100_000_000)
 """RTT limits up to which `s2_auto` selects `s2_uncompressed`, `s2_fast` and `s2_better`."""
@@ -105,7 +105,7 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
 
     def choose_login(self, url: "RouteUrl") -> tuple[str, str]:
         """Return the user and password for a configured route: those of its URL, or else this server's own."""
-        from services.shared.identity.passwords import is_bcrypt
+        from natsfleet.shared.identity.passwords import is_bcrypt
 
         if url.user or url.password or not self.password or is_bcrypt(self.password):
             return url.user, url.password

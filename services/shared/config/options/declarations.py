@@ -5,7 +5,7 @@ from typing import Annotated
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Group, Option
+from natsfleet.shared.config.options.fields import Group, Option
 
 
 class DeclaredField(Struct, frozen=True):

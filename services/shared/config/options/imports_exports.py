@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.config.units import SECOND
+from natsfleet.shared.config.units import SECOND
 
 if TYPE_CHECKING:
-    from services.shared.identity.claim_rules import Revocations
+    from natsfleet.shared.identity.claim_rules import Revocations
 
 
 class ValidityPeriod(Struct, frozen=True, kw_only=True):

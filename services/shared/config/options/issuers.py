@@ -5,9 +5,9 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Group, Option
-from services.shared.config.units import SECOND
-from services.shared.identity.permissions import Permissions
+from natsfleet.shared.config.options.fields import Group, Option
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.identity.permissions import Permissions
 
 TOKEN_BYTES_MAX: Final = 16 << 10
 CONTROL_LINE_BYTES: Final = TOKEN_BYTES_MAX + 4096

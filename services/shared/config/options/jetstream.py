@@ -4,8 +4,8 @@ from typing import Annotated
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Logged, Option, Reload, Restart
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.options.fields import Logged, Option, Reload, Restart
+from natsfleet.shared.telemetry.redaction import repr_without
 
 
 class BatchLimits(Struct, frozen=True, kw_only=True):

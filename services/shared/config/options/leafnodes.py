@@ -4,13 +4,13 @@ from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Struct
 
-from services.shared.config.options.cluster import DIAL_TIMEOUT_NS, CompressionOptions
-from services.shared.config.options.fields import Derived, Logged, Option, Reload, Restart
-from services.shared.config.units import SECOND
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.options.cluster import DIAL_TIMEOUT_NS, CompressionOptions
+from natsfleet.shared.config.options.fields import Derived, Logged, Option, Reload, Restart
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 
 class LeafUserOptions(Struct, frozen=True, kw_only=True):

@@ -6,23 +6,23 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.config.options.authorization import AuthorizationOptions
-from services.shared.config.options.fields import Derived, Group, Logged, Option, Reload, Restart
-from services.shared.config.options.operators import OperatorOptions
-from services.shared.config.units import SECOND
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.options.authorization import AuthorizationOptions
+from natsfleet.shared.config.options.fields import Derived, Group, Logged, Option, Reload, Restart
+from natsfleet.shared.config.options.operators import OperatorOptions
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import AccountOptions, SubjectMapping
-    from services.shared.config.options.authorization import ProxiesOptions
-    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
-    from services.shared.config.options.declarations import EdgeOptions, StreamDeclaration
-    from services.shared.config.options.issuers import IssuerOptions
-    from services.shared.config.options.jetstream import JetStreamOptions
-    from services.shared.config.options.leafnodes import LeafnodesOptions
-    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
-    from services.shared.config.options.operators import AccountServerOptions
-    from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
+    from natsfleet.shared.config.options.accounts import AccountOptions, SubjectMapping
+    from natsfleet.shared.config.options.authorization import ProxiesOptions
+    from natsfleet.shared.config.options.cluster import ClusterOptions, GatewayOptions
+    from natsfleet.shared.config.options.declarations import EdgeOptions, StreamDeclaration
+    from natsfleet.shared.config.options.issuers import IssuerOptions
+    from natsfleet.shared.config.options.jetstream import JetStreamOptions
+    from natsfleet.shared.config.options.leafnodes import LeafnodesOptions
+    from natsfleet.shared.config.options.listeners import MqttOptions, WebsocketOptions
+    from natsfleet.shared.config.options.operators import AccountServerOptions
+    from natsfleet.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
 
 METRICS_OBJECTS_MAX: Final = 256
 

@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Derived, Option, Reload
+from natsfleet.shared.config.options.fields import Derived, Option, Reload
 
 if TYPE_CHECKING:
-    from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.options.tls import TlsOptions
+    from natsfleet.shared.config.options.accounts import AccountOptions
+    from natsfleet.shared.config.options.tls import TlsOptions
 
 
 class AccountServerOptions(Struct, frozen=True, kw_only=True):

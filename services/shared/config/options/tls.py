@@ -4,8 +4,8 @@ from typing import Annotated
 
 from msgspec import Struct
 
-from services.shared.config.options.fields import Derived, Option
-from services.shared.config.units import SECOND
+from natsfleet.shared.config.options.fields import Derived, Option
+from natsfleet.shared.config.units import SECOND
 
 
 class TlsCertificate(Struct, frozen=True, kw_only=True):

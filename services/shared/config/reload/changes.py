@@ -9,10 +9,10 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from services.shared.config.options.fields import Group, Logged, Option, Reload, Restart, read_declarations
-from services.shared.config.units import format_bool
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.options.fields import Group, Logged, Option, Reload, Restart, read_declarations
+from natsfleet.shared.config.units import format_bool
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 REDACTED: Final = "[REDACTED]"
 

@@ -16,18 +16,18 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.options.authorization import UserOptions
-from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
-from services.shared.config.options.fields import Logged, Restart
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.reload.changes import REDACTED, Change, Changes, RefusedChangeError, format_refusal
-from services.shared.config.units import SECOND, format_bool, format_float
-from services.shared.config.validation import configured_users
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.options.authorization import UserOptions
+from natsfleet.shared.config.options.cluster import ClusterOptions, GatewayOptions
+from natsfleet.shared.config.options.fields import Logged, Restart
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.reload.changes import REDACTED, Change, Changes, RefusedChangeError, format_refusal
+from natsfleet.shared.config.units import SECOND, format_bool, format_float
+from natsfleet.shared.config.validation import configured_users
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 _GLOBAL_ACCOUNT: Final = "$G"
 _NO_CLUSTER: Final = ClusterOptions(host="")
@@ -115,14 +115,14 @@ def _check_blocks(old: Options, new: Options) -> None:
     if _websocket_without_files(old.websocket) != _websocket_without_files(new.websocket):
         raise _refuse("Websocket", _format_websocket(old.websocket), _format_websocket(new.websocket))
     if old.mqtt != new.mqtt:
-        from services.shared.config.reload.mqtt import check_mqtt_reload
+        from natsfleet.shared.config.reload.mqtt import check_mqtt_reload
 
         check_mqtt_reload(old.mqtt, new.mqtt)
     _check_cluster(old.cluster, new)
     if _gateway_without_files(old.gateway) != _gateway_without_files(new.gateway):
         raise _refuse("Gateway", _format_gateway(old.gateway), _format_gateway(new.gateway))
     if old.leafnodes != new.leafnodes:
-        from services.shared.config.reload.leafnodes import check_leafnodes_reload
+        from natsfleet.shared.config.reload.leafnodes import check_leafnodes_reload
 
         check_leafnodes_reload(old.leafnodes, new.leafnodes)
 
@@ -215,7 +215,7 @@ def _operators(options: Options) -> str:
 def _renews_operators(old: Options, new: Options) -> bool:
     if not old.operators.jwts or old.operators.jwts == new.operators.jwts:
         return False
-    from services.shared.config.jwt.trusted_accounts import differ_only_in_expiry  # Lazy: only in operator mode.
+    from natsfleet.shared.config.jwt.trusted_accounts import differ_only_in_expiry  # Lazy: only in operator mode.
 
     return differ_only_in_expiry(old.operators.jwts, new.operators.jwts)
 
@@ -332,11 +332,11 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
     if old.gateway != new.gateway:
         yield "Reloaded: gateway"
     if old.leafnodes != new.leafnodes:
-        from services.shared.config.reload.leafnodes import leafnode_lines
+        from natsfleet.shared.config.reload.leafnodes import leafnode_lines
 
         yield from leafnode_lines(old.leafnodes, new.leafnodes)
     if new.mqtt is not None and old.mqtt != new.mqtt:
-        from services.shared.config.reload.mqtt import mqtt_lines
+        from natsfleet.shared.config.reload.mqtt import mqtt_lines
 
         yield from mqtt_lines(old.mqtt, new.mqtt)
     yield from take_lines("pid_file", "ports_file_dir", "log.log_file", "log.syslog", "log.remote_syslog")

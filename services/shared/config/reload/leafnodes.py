@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from services.shared.config.options.cluster import CompressionOptions
-from services.shared.config.options.fields import Logged, Restart
-from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-from services.shared.config.reload.changes import Changes, RefusedChangeError, format_refusal
-from services.shared.config.units import format_bool
-from services.shared.config.urls import redact_url
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.options.cluster import CompressionOptions
+from natsfleet.shared.config.options.fields import Logged, Restart
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+from natsfleet.shared.config.reload.changes import Changes, RefusedChangeError, format_refusal
+from natsfleet.shared.config.units import format_bool
+from natsfleet.shared.config.urls import redact_url
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 _NONE: Final = LeafnodesOptions()
 _GLOBAL_ACCOUNT: Final = "$G"

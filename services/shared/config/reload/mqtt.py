@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from services.shared.config.options.fields import Logged, Restart
-from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.reload.changes import Changes, RefusedChangeError
+from natsfleet.shared.config.options.fields import Logged, Restart
+from natsfleet.shared.config.options.listeners import MqttOptions
+from natsfleet.shared.config.reload.changes import Changes, RefusedChangeError
 
 
 def check_mqtt_reload(old: MqttOptions | None, new: MqttOptions | None) -> None:

@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.accounts import AccountLimits, AccountOptions, AccountTrace
-from services.shared.config.options.authorization import UserOptions
-from services.shared.config.schema.authorization import parse_users, register_users, with_default_permissions
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.options.accounts import AccountLimits, AccountOptions, AccountTrace
+from natsfleet.shared.config.options.authorization import UserOptions
+from natsfleet.shared.config.schema.authorization import parse_users, register_users, with_default_permissions
+from natsfleet.shared.config.schema.rules import (
     GLOBAL_ACCOUNT,
     Entry,
     SchemaContext,
@@ -26,11 +26,11 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field_in,
 )
-from services.shared.config.syntax.values import ConfigMap, Value
-from services.shared.config.units import INT32_MAX
-from services.shared.identity.permissions import Permissions
-from services.shared.subjects.tokens import has_wildcard, is_valid_subject
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.syntax.values import ConfigMap, Value
+from natsfleet.shared.config.units import INT32_MAX
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.subjects.tokens import has_wildcard, is_valid_subject
+from natsfleet.shared.wire.quote import quote
 
 
 def parse_account_trace(entry: Entry) -> AccountTrace | None:
@@ -123,7 +123,7 @@ def _check_imports_exports(parsed: tuple[AccountOptions, ...], entry: Entry) -> 
         for account in parsed
     ):
         return
-    from services.shared.config.import_validation import find_import_export_errors
+    from natsfleet.shared.config.import_validation import find_import_export_errors
 
     for error in find_import_export_errors(parsed):
         entry.context.diagnostics.add_error(error, at=entry.value.at)
@@ -146,7 +146,7 @@ def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOpti
 
 
 def parse_nkey(entry: Entry) -> str:
-    from services.shared.identity.nkeys import KeyKind, is_public
+    from natsfleet.shared.identity.nkeys import KeyKind, is_public
 
     data = entry.value.data
     if isinstance(data, str) and is_public(data, KeyKind.ACCOUNT):

@@ -9,15 +9,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.authorization import (
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.options.authorization import (
     AuthorizationOptions,
     CalloutOptions,
     ProxiesOptions,
     UserOptions,
 )
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_map,
@@ -34,10 +34,10 @@ from services.shared.config.schema.rules import (
     string_or_list,
     table,
 )
-from services.shared.config.syntax.values import Value
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.identity.permissions import Permissions
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.wire.quote import quote
 
 CONNECTION_TYPES: Final = frozenset(
     ("STANDARD", "WEBSOCKET", "LEAFNODE", "LEAFNODE_WS", "MQTT", "MQTT_WS", "IN_PROCESS")

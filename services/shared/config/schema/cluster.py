@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.nested_fields import Fields
-from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
-from services.shared.config.schema.links import UrlRules, refuse_client_logins
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.nested_fields import Fields
+from natsfleet.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
+from natsfleet.shared.config.schema.links import UrlRules, refuse_client_logins
+from natsfleet.shared.config.schema.rules import (
     Entry,
     as_map,
     as_string,
@@ -22,9 +22,9 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.urls import parse_route_url, redact_url
-from services.shared.identity.permissions import Permissions
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.urls import parse_route_url, redact_url
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.wire.times import format_go_duration
 
 POOL_SIZE_MAX: Final = 64
 """Maximum routes per peer. Each one uses resources on both servers."""
@@ -64,7 +64,7 @@ def _password(entry: Entry) -> str:
 
 
 def _alternate_password(entry: Entry) -> str:
-    from services.shared.identity.passwords import is_bcrypt
+    from natsfleet.shared.identity.passwords import is_bcrypt
 
     if is_bcrypt(password := string(entry)):
         raise entry.error("alternate_password cannot be a bcrypt hash")
@@ -72,7 +72,7 @@ def _alternate_password(entry: Entry) -> str:
 
 
 def parse_route_permissions(entry: Entry) -> Permissions:
-    from services.shared.config.schema.permissions import parse_permissions
+    from natsfleet.shared.config.schema.permissions import parse_permissions
 
     parsed = parse_permissions(entry)
     if parsed.responses is not None:
@@ -81,7 +81,7 @@ def parse_route_permissions(entry: Entry) -> Permissions:
 
 
 def parse_route_compression(entry: Entry) -> CompressionOptions:
-    from services.shared.config.schema.compression import parse_compression
+    from natsfleet.shared.config.schema.compression import parse_compression
 
     return parse_compression(entry, default="accept", on="s2_fast")
 

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
-from services.shared.config.schema.rules import Entry, as_list, as_string, go_type, read_block, string, table
-from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.wire.quote import quote
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
+from natsfleet.shared.config.schema.rules import Entry, as_list, as_string, go_type, read_block, string, table
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.times import format_go_duration
 
 _THRESHOLDS_MAX: Final = 4
 _MODE_ALIASES: Final = {

@@ -9,16 +9,16 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from services.shared.config.declared_json import BUCKET_PREFIX, DOMAIN_PLACEHOLDER, DURATION_FIELDS
-from services.shared.config.options.declarations import DeclaredField, StreamDeclaration
-from services.shared.config.schema.jetstream import parse_size
-from services.shared.config.schema.placeholders import check_placeholders
-from services.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
-from services.shared.config.syntax.values import Date
-from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.json_text import encode_json
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.declared_json import BUCKET_PREFIX, DOMAIN_PLACEHOLDER, DURATION_FIELDS
+from natsfleet.shared.config.options.declarations import DeclaredField, StreamDeclaration
+from natsfleet.shared.config.schema.jetstream import parse_size
+from natsfleet.shared.config.schema.placeholders import check_placeholders
+from natsfleet.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
+from natsfleet.shared.config.syntax.values import Date
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.quote import quote
 
 HISTORY_MAX: Final = 64
 """The number of revisions per key that clients support."""

@@ -6,17 +6,17 @@ import json
 from collections.abc import Mapping
 from typing import Final
 
-from services.shared.config.declared_json import SITE_PLACEHOLDER
-from services.shared.config.options.declarations import EdgeOptions, SiteGrant
-from services.shared.config.schema.declarations import list_declared
-from services.shared.config.schema.jetstream import parse_size
-from services.shared.config.schema.placeholders import check_placeholders
-from services.shared.config.schema.rules import Entry, derive_table, read_record
-from services.shared.config.schema.site_streams import check_stream_name
-from services.shared.config.site_template import TEMPLATE_BYTES_MAX, build_site_template
-from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
-from services.shared.wire.edge import NAME_CHARS_MAX, find_name_error
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.declared_json import SITE_PLACEHOLDER
+from natsfleet.shared.config.options.declarations import EdgeOptions, SiteGrant
+from natsfleet.shared.config.schema.declarations import list_declared
+from natsfleet.shared.config.schema.jetstream import parse_size
+from natsfleet.shared.config.schema.placeholders import check_placeholders
+from natsfleet.shared.config.schema.rules import Entry, derive_table, read_record
+from natsfleet.shared.config.schema.site_streams import check_stream_name
+from natsfleet.shared.config.site_template import TEMPLATE_BYTES_MAX, build_site_template
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
+from natsfleet.shared.wire.edge import NAME_CHARS_MAX, find_name_error
+from natsfleet.shared.wire.quote import quote
 
 
 def parse_edge(entry: Entry) -> EdgeOptions:

@@ -9,9 +9,9 @@ from ipaddress import ip_network
 from typing import Final, get_args
 from urllib.parse import urlsplit
 
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.declarations import EdgeOptions
-from services.shared.config.options.node import (
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.declarations import EdgeOptions
+from natsfleet.shared.config.options.node import (
     BackupGrant,
     ConsoleOptions,
     FleetOptions,
@@ -19,9 +19,9 @@ from services.shared.config.options.node import (
     OtlpOptions,
     RoleLinkOptions,
 )
-from services.shared.config.options.operators import AccountServerOptions
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.options.operators import AccountServerOptions
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.schema.rules import (
     Entry,
     as_map,
     derive_table,
@@ -34,8 +34,8 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.schema.tls import parse_tls
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.schema.tls import parse_tls
+from natsfleet.shared.wire.quote import quote
 
 _PORT_MAX: Final = 65_535
 _TLS_KEYS: Final = ("cert_file", "key_file", "ca_file", "verify", "min_version", "cipher_suites")
@@ -78,7 +78,7 @@ def parse_fleet(entry: Entry) -> FleetOptions:
 
 
 def parse_edge_or_false(entry: Entry) -> EdgeOptions | None:
-    from services.shared.config.schema.edge import parse_edge  # Lazy import: only a hub has it.
+    from natsfleet.shared.config.schema.edge import parse_edge  # Lazy import: only a hub has it.
 
     return None if entry.value.data is False else parse_edge(entry)
 
@@ -164,7 +164,7 @@ def parse_networks(entry: Entry) -> tuple[str, ...]:
 
 
 def parse_origins(entry: Entry) -> tuple[str, ...]:
-    from services.shared.wire.origins import ANY_ORIGIN, parse_origin  # Lazy import: rarely needed.
+    from natsfleet.shared.wire.origins import ANY_ORIGIN, parse_origin  # Lazy import: rarely needed.
 
     origins = parse_names(entry, of="an origin's")
     for text in origins - {ANY_ORIGIN}:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.cluster import GatewayOptions, RemoteGatewayOptions
-from services.shared.config.schema.links import UrlRules, refuse_client_logins
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.cluster import GatewayOptions, RemoteGatewayOptions
+from natsfleet.shared.config.schema.links import UrlRules, refuse_client_logins
+from natsfleet.shared.config.schema.rules import (
     Entry,
     as_map,
     authorization_timeout,
@@ -20,8 +20,8 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.syntax.values import Value
-from services.shared.config.urls import parse_gateway_url, redact_url
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.config.urls import parse_gateway_url, redact_url
 
 
 def parse_gateway(entry: Entry) -> GatewayOptions:

@@ -9,10 +9,10 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from services.shared.config.account_hashes import AccountHashError, expand_export, expand_import
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.imports_exports import (
+from natsfleet.shared.config.account_hashes import AccountHashError, expand_export, expand_import
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.imports_exports import (
     Export,
     Import,
     ServiceExport,
@@ -21,7 +21,7 @@ from services.shared.config.options.imports_exports import (
     StreamExport,
     StreamImport,
 )
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_list,
@@ -36,11 +36,11 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.syntax.values import ConfigMap, Value
-from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.subjects.tokens import has_wildcard
-from services.shared.subjects.transform import number_wildcards
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.syntax.values import ConfigMap, Value
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.subjects.tokens import has_wildcard
+from natsfleet.shared.subjects.transform import number_wildcards
+from natsfleet.shared.wire.quote import quote
 
 _NUMBER: Final = re.compile(r"[+-]?[0-9]{1,9}")
 RESPONSE_TYPES: Final = {

@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from services.shared.config.errors import OptionError
-from services.shared.config.options.issuers import (
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.options.issuers import (
     PLACEHOLDER,
     ClaimCondition,
     ClaimPath,
@@ -15,8 +15,8 @@ from services.shared.config.options.issuers import (
     IssuerRule,
     parse_claim_path,
 )
-from services.shared.config.schema.permissions import parse_permissions
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.schema.permissions import parse_permissions
+from natsfleet.shared.config.schema.rules import (
     Entry,
     derive_table,
     duration,
@@ -26,10 +26,10 @@ from services.shared.config.schema.rules import (
     string,
     string_or_list,
 )
-from services.shared.config.syntax.values import Value
-from services.shared.config.units import SECOND
-from services.shared.identity.permissions import Permissions
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.identity.permissions import Permissions
+from natsfleet.shared.wire.quote import quote
 
 _HTTPS_URL: Final = re.compile(r"https://[\w.:\[\]-]+(/[!-~]*)?", re.ASCII)
 

@@ -8,11 +8,11 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final
 
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.config.options.jetstream import BatchLimits, JetStreamLimits, JetStreamOptions
-from services.shared.config.options.node import DomainOptions
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.config.options.jetstream import BatchLimits, JetStreamLimits, JetStreamOptions
+from natsfleet.shared.config.options.node import DomainOptions
+from natsfleet.shared.config.schema.rules import (
     Entry,
     as_map,
     boolean,
@@ -26,8 +26,8 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.schema.unsupported import ignored, reject_unknown
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.schema.unsupported import ignored, reject_unknown
+from natsfleet.shared.wire.quote import quote
 
 _SWITCHES: Final = {"enabled": True, "enable": True, "disabled": False, "disable": False}
 _UNITS: Final = {unit: 1024**power for power, unit in enumerate("KMGT", start=1)}

@@ -11,8 +11,8 @@ import warnings
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
-from services.shared.config.pem import PemError, parse_certificates, parse_chain, parse_key
-from services.shared.identity.certificates import malformed_errors
+from natsfleet.shared.config.pem import PemError, parse_certificates, parse_chain, parse_key
+from natsfleet.shared.identity.certificates import malformed_errors
 
 
 class KeyPairError(Exception):

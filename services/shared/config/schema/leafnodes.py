@@ -9,18 +9,18 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_deny_rules
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.cluster import CompressionOptions
-from services.shared.config.options.leafnodes import (
+from natsfleet.shared.config.account_hashes import AccountHashError, AccountNames, expand_deny_rules
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.cluster import CompressionOptions
+from natsfleet.shared.config.options.leafnodes import (
     LeafnodesOptions,
     LeafUserOptions,
     RemoteOptions,
     RemoteProxyOptions,
 )
-from services.shared.config.schema.links import UrlRules
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.schema.links import UrlRules
+from natsfleet.shared.config.schema.rules import (
     GLOBAL_ACCOUNT,
     Entry,
     SchemaContext,
@@ -40,11 +40,11 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.schema.unsupported import reject_unknown
-from services.shared.config.syntax.values import Value
-from services.shared.config.units import seconds_to_ns
-from services.shared.config.urls import parse_leaf_url, redact_url
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.schema.unsupported import reject_unknown
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.config.units import seconds_to_ns
+from natsfleet.shared.config.urls import parse_leaf_url, redact_url
+from natsfleet.shared.wire.quote import quote
 
 _VERSION: Final = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})(-.*)?")
 _OLDEST_MIN_VERSION: Final = (2, 8, 0)
@@ -86,7 +86,7 @@ def _authorization(entry: Entry) -> Fields:
 
 
 def _nkey(entry: Entry) -> str:
-    from services.shared.identity.nkeys import KeyKind, is_public
+    from natsfleet.shared.identity.nkeys import KeyKind, is_public
 
     key = string(entry)
     if not is_public(key, KeyKind.USER):
@@ -188,7 +188,7 @@ def parse_proxy(entry: Entry) -> RemoteProxyOptions:
 
 
 def parse_leaf_compression(entry: Entry) -> CompressionOptions:
-    from services.shared.config.schema.compression import parse_compression
+    from natsfleet.shared.config.schema.compression import parse_compression
 
     return parse_compression(entry, default="s2_auto", on="s2_auto")
 
@@ -213,7 +213,7 @@ def parse_urls(entry: Entry) -> tuple[str, ...]:
 
 
 def parse_seed(entry: Entry) -> str:
-    from services.shared.identity.nkeys import KeyKind, decode_seed
+    from natsfleet.shared.identity.nkeys import KeyKind, decode_seed
 
     seed = string(entry)
     try:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from services.shared.config.errors import OptionError
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.schema.rules import Entry, as_list, as_map, as_string, integer
-from services.shared.config.syntax.values import Value
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.schema.rules import Entry, as_list, as_map, as_string, integer
+from natsfleet.shared.config.syntax.values import Value
 
 _ONLY_FOR_CLIENTS: Final = {
     "users": "allow multiple users",
@@ -56,7 +56,7 @@ def refuse_client_logins(entry: Entry, *, block_name: str) -> None:
 
 
 def tls_between_servers(entry: Entry) -> TlsOptions:
-    from services.shared.config.schema.tls import parse_tls
+    from natsfleet.shared.config.schema.tls import parse_tls
 
     return parse_tls(entry, between_servers=True)
 

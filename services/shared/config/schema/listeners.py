@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.authorization import AuthorizationOptions
-from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.authorization import AuthorizationOptions
+from natsfleet.shared.config.options.listeners import MqttOptions, WebsocketOptions
+from natsfleet.shared.config.schema.rules import (
     DEFAULT_HOST,
     Entry,
     as_map,
@@ -24,7 +24,7 @@ from services.shared.config.schema.rules import (
     string_or_list,
     table,
 )
-from services.shared.config.units import DurationError, parse_duration_ns, seconds_to_ns
+from natsfleet.shared.config.units import DurationError, parse_duration_ns, seconds_to_ns
 
 _PACKET_IDS: Final = 65_535
 

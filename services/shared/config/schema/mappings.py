@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.accounts import MappingDestination, SubjectMapping
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.options.accounts import MappingDestination, SubjectMapping
+from natsfleet.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_map,
@@ -19,10 +19,10 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field_in,
 )
-from services.shared.config.syntax.values import Value
-from services.shared.subjects.tokens import is_valid_subject
-from services.shared.subjects.transform import WEIGHT_MAX, find_mapping_error, find_transform_error
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.subjects.transform import WEIGHT_MAX, find_mapping_error, find_transform_error
+from natsfleet.shared.wire.quote import quote
 
 _WEIGHT = re.compile(r"[+-]?[0-9]{1,18}")
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from services.shared.config.syntax.values import ConfigMap, Value
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.syntax.values import ConfigMap, Value
+from natsfleet.shared.wire.quote import quote
 
 # Accounts come first, because the other blocks refer to them.
 CUMULATIVE_BLOCKS: Final = (

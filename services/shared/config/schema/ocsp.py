@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import urlsplit
 
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions
+from natsfleet.shared.config.schema.rules import (
     Entry,
     as_string,
     boolean,
@@ -17,8 +17,8 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.units import SECOND, DurationError, parse_duration_ns, seconds_to_ns
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.units import SECOND, DurationError, parse_duration_ns, seconds_to_ns
+from natsfleet.shared.wire.quote import quote
 
 _MODES: Final = ("auto", "always", "must", "never")
 _CACHE_TYPES: Final = ("local", "none")

@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 from urllib.parse import urlsplit
 
-from services.shared.config.errors import OptionError, describe_os_error
-from services.shared.config.jwt.account_claims import build_account_options
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.operators import ResolverDirectory
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.errors import OptionError, describe_os_error
+from natsfleet.shared.config.jwt.account_claims import build_account_options
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.operators import ResolverDirectory
+from natsfleet.shared.config.schema.rules import (
     Entry,
     Table,
     as_map,
@@ -25,9 +25,9 @@ from services.shared.config.schema.rules import (
     table,
     warn_replaced,
 )
-from services.shared.config.syntax.values import Value
-from services.shared.identity.errors import ClaimsError, ClaimsRuleError
-from services.shared.identity.jwt_validation import (
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.identity.errors import ClaimsError, ClaimsRuleError
+from natsfleet.shared.identity.jwt_validation import (
     POST_QUANTUM_ALGORITHMS,
     Claims,
     extract_jwt,
@@ -35,10 +35,10 @@ from services.shared.identity.jwt_validation import (
     get_strings,
     verify_jwt,
 )
-from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.telemetry.release import COMPATIBLE_RELEASE
-from services.shared.wire.quote import quote
-from services.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
+from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_trimmed_lines
 
 DEFAULT_CACHE_LIMIT: Final = 1000
 MEMORY: Final = "MEMORY"

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
-from services.shared.config.errors import OptionError
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.account_hashes import AccountHashError, AccountNames, expand_hashes
+from natsfleet.shared.config.errors import OptionError
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.schema.rules import (
     Entry,
     format_value,
     go_type,
@@ -18,18 +18,18 @@ from services.shared.config.schema.rules import (
     unknown_field_in,
     warn_replaced,
 )
-from services.shared.config.syntax.values import ConfigMap, Value
-from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.identity.permissions import (
+from natsfleet.shared.config.syntax.values import ConfigMap, Value
+from natsfleet.shared.config.units import DurationError, parse_duration_ns
+from natsfleet.shared.identity.permissions import (
     RESPONSES_EXPIRES_NS_DEFAULT,
     RESPONSES_MAX_DEFAULT,
     Permissions,
     ResponsePermission,
     SubjectPermission,
 )
-from services.shared.subjects.permission_entries import find_entry_error, split_entry
-from services.shared.subjects.tokens import is_valid_subject
-from services.shared.wire.quote import quote
+from natsfleet.shared.subjects.permission_entries import find_entry_error, split_entry
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.wire.quote import quote
 
 SIMPLE_SUBJECT: Final = re.compile(r"(?:[^.> \t\n\r\f]+\.){0,15}[^. \t\n\r\f]+")
 """Matches most valid entries, and no invalid one."""

@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from services.shared.config.declared_json import SITE_PLACEHOLDER
-from services.shared.config.schema.rules import Entry
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.declared_json import SITE_PLACEHOLDER
+from natsfleet.shared.config.schema.rules import Entry
+from natsfleet.shared.wire.quote import quote
 
 _FREE_TEXT: Final = ("description", "metadata")
 """These fields may have braces of their own, as in JSON."""

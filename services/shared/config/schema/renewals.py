@@ -14,9 +14,9 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.pem import has_broken_block, parse_certificates
-from services.shared.identity.certificates import malformed_errors, with_readable_names
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.pem import has_broken_block, parse_certificates
+from natsfleet.shared.identity.certificates import malformed_errors, with_readable_names
 
 
 class RenewalError(Exception):

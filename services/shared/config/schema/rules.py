@@ -15,13 +15,13 @@ from typing import Final, NamedTuple, get_args
 
 from msgspec import Struct
 
-from services.shared.config.errors import Diagnostics, OptionError, Position
-from services.shared.config.nested_fields import Fields, Record, apply_fields
-from services.shared.config.options.fields import Group, Option, read_declarations
-from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.syntax.parser import describe_replacement, is_same_data
-from services.shared.config.syntax.values import ConfigMap, Data, Date, Value
-from services.shared.config.units import (
+from natsfleet.shared.config.errors import Diagnostics, OptionError, Position
+from natsfleet.shared.config.nested_fields import Fields, Record, apply_fields
+from natsfleet.shared.config.options.fields import Group, Option, read_declarations
+from natsfleet.shared.config.syntax.includes import ReadFile
+from natsfleet.shared.config.syntax.parser import describe_replacement, is_same_data
+from natsfleet.shared.config.syntax.values import ConfigMap, Data, Date, Value
+from natsfleet.shared.config.units import (
     INT32_MAX,
     SECOND,
     DurationError,
@@ -29,8 +29,8 @@ from services.shared.config.units import (
     parse_duration_ns,
     seconds_to_ns,
 )
-from services.shared.config.urls import split_host_port
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.urls import split_host_port
+from natsfleet.shared.wire.quote import quote
 
 _PORT = re.compile(r"[+-]?[0-9]{1,18}")
 DEFAULT_HOST: Final = "0.0.0.0"

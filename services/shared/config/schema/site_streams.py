@@ -8,20 +8,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.declared_json import (
+from natsfleet.shared.config.declared_json import (
     DOMAIN_PLACEHOLDER,
     OBJECTS_PREFIX,
     SITE_PLACEHOLDER,
     read_field,
     set_field,
 )
-from services.shared.config.options.declarations import SiteCommands, SiteStream, StreamDeclaration
-from services.shared.config.schema.declarations import list_declared, parse_declaration
-from services.shared.config.schema.placeholders import check_placeholders
-from services.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
-from services.shared.config.syntax.values import Value
-from services.shared.subjects.tokens import covers, is_valid_literal_subject
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.options.declarations import SiteCommands, SiteStream, StreamDeclaration
+from natsfleet.shared.config.schema.declarations import list_declared, parse_declaration
+from natsfleet.shared.config.schema.placeholders import check_placeholders
+from natsfleet.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
+from natsfleet.shared.config.syntax.values import Value
+from natsfleet.shared.subjects.tokens import covers, is_valid_literal_subject
+from natsfleet.shared.wire.quote import quote
 
 _AT_SITE: Final = (SITE_PLACEHOLDER, DOMAIN_PLACEHOLDER)
 """A site's domain is its name."""

@@ -11,11 +11,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import OptionError, describe_os_error
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
-from services.shared.config.pem import PemError
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.errors import OptionError, describe_os_error
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
+from natsfleet.shared.config.pem import PemError
+from natsfleet.shared.config.schema.rules import (
     Entry,
     as_list,
     as_map,
@@ -28,10 +28,10 @@ from services.shared.config.schema.rules import (
     seconds_or_duration,
     table,
 )
-from services.shared.config.schema.unsupported import reject_unsupported
-from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.units import MILLISECOND, DurationError, parse_duration_ns
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.schema.unsupported import reject_unsupported
+from natsfleet.shared.config.syntax.includes import ReadFile
+from natsfleet.shared.config.units import MILLISECOND, DurationError, parse_duration_ns
+from natsfleet.shared.wire.quote import quote
 
 _FALLBACK_DELAY_NS: Final = 50 * MILLISECOND
 _MIN_VERSIONS: Final = ("1.2", "1.3")
@@ -120,7 +120,7 @@ def _build(entry: Entry, fields: Fields) -> TlsOptions:
 def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:
     """Check the referenced files and return `options` with their contents. Raise TlsFileError on failure."""
     # Lazy import: it loads cryptography, which only a `tls` block needs.
-    from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
+    from natsfleet.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
 
     files: list[TlsFile] = []
     count = len(options.certificates)

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from services.shared.config.errors import Diagnostics
-from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.node import Options, find_connect_limit
-from services.shared.config.schema.rules import (
+from natsfleet.shared.config.errors import Diagnostics
+from natsfleet.shared.config.nested_fields import Fields, apply_fields
+from natsfleet.shared.config.options.node import Options, find_connect_limit
+from natsfleet.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_map,
@@ -28,14 +28,14 @@ from services.shared.config.schema.rules import (
     string,
     table,
 )
-from services.shared.config.schema.unsupported import ignored
-from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.syntax.values import ConfigMap
-from services.shared.config.units import SECOND, DurationError, parse_duration_ns
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.schema.unsupported import ignored
+from natsfleet.shared.config.syntax.includes import ReadFile
+from natsfleet.shared.config.syntax.values import ConfigMap
+from natsfleet.shared.config.units import SECOND, DurationError, parse_duration_ns
+from natsfleet.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
-    from services.shared.config.jwt.pushed_accounts import ReadStoredJwts
+    from natsfleet.shared.config.jwt.pushed_accounts import ReadStoredJwts
 
 _LAME_DUCK_MIN_NS: Final = 30 * SECOND
 _SUB_TOKENS_MAX: Final = 255
@@ -56,8 +56,8 @@ def build_options(
     if options.fleet.issuers:
         options = _with_room_for_tokens(options, is_set=bool(fields.get("max_control_line_bytes")))
     if options.operators.enabled:
-        from services.shared.config.jwt.pushed_accounts import with_pushed_accounts
-        from services.shared.config.jwt.trusted_accounts import with_operator_defaults, with_trusted_accounts
+        from natsfleet.shared.config.jwt.pushed_accounts import with_pushed_accounts
+        from natsfleet.shared.config.jwt.trusted_accounts import with_operator_defaults, with_trusted_accounts
 
         options = with_trusted_accounts(with_pushed_accounts(with_operator_defaults(options), read_stored_jwts))
     return options, diagnostics
@@ -65,7 +65,7 @@ def build_options(
 
 def _with_room_for_tokens(options: Options, *, is_set: bool) -> Options:
     """Raise the default of `max_control_line`, or warn about a value that is too low for the largest tokens."""
-    from services.shared.config.options.issuers import CONTROL_LINE_BYTES
+    from natsfleet.shared.config.options.issuers import CONTROL_LINE_BYTES
 
     if not is_set:
         options = replace(options, max_control_line_bytes=CONTROL_LINE_BYTES)

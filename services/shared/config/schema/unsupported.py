@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.nested_fields import Fields
-from services.shared.config.options.node import FeatureFlags
-from services.shared.config.schema.rules import Converter, Entry, go_type, unknown_field
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.nested_fields import Fields
+from natsfleet.shared.config.options.node import FeatureFlags
+from natsfleet.shared.config.schema.rules import Converter, Entry, go_type, unknown_field
+from natsfleet.shared.wire.quote import quote
 
 _RAFT_FLAGS: Final = ("js_raft_delete_range", "js_snapshot_sources")
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.authorization import UserUsage
-from services.shared.config.schema.rules import Entry, derive_table, format_value, read_block
-from services.shared.identity.permissions import UNLIMITED
+from natsfleet.shared.config.nested_fields import apply_fields
+from natsfleet.shared.config.options.authorization import UserUsage
+from natsfleet.shared.config.schema.rules import Entry, derive_table, format_value, read_block
+from natsfleet.shared.identity.permissions import UNLIMITED
 
 
 def parse_user_usage(entry: Entry) -> UserUsage:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from services.shared.config.errors import ParseError
-from services.shared.config.syntax.values import Value, byte_length
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.config.syntax.values import Value, byte_length
 
 END_OF_TEXT: Final = "\0"
 _COMMENT = re.compile(r"[^\r\n]*")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from services.shared.config.syntax.values import ConfigMap, Data, Date
+from natsfleet.shared.config.syntax.values import ConfigMap, Data, Date
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from services.shared.config.errors import FileError, ParseError, describe_os_error
-from services.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.shared.config.errors import FileError, ParseError, describe_os_error
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
 
 DEPTH_MAX: Final = 32
 FILES_MAX: Final = 1_000

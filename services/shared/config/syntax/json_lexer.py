@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from services.shared.config.syntax.cursor import Cursor, ReadBlock, Token, TokenKind
-from services.shared.config.syntax.scalars import read_scalar
-from services.shared.config.syntax.values import NESTING_MAX
-from services.shared.config.units import INT64_MAX
+from natsfleet.shared.config.syntax.cursor import Cursor, ReadBlock, Token, TokenKind
+from natsfleet.shared.config.syntax.scalars import read_scalar
+from natsfleet.shared.config.syntax.values import NESTING_MAX
+from natsfleet.shared.config.units import INT64_MAX
 
 _COLON = re.compile(r"[ \t\r\n]*:")
 _STRING: Final = r'"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+"'

@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Final
 
-from services.shared.config.errors import ParseError
-from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, ReadBlock, Token, TokenKind
-from services.shared.config.syntax.scalars import read_scalar
-from services.shared.config.syntax.values import NESTING_MAX
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.config.syntax.cursor import END_OF_TEXT, Cursor, ReadBlock, Token, TokenKind
+from natsfleet.shared.config.syntax.scalars import read_scalar
+from natsfleet.shared.config.syntax.values import NESTING_MAX
 
 # Whitespace as defined by Go; Python's \s matches four more control characters. Characters beyond Latin-1 are kept out
 # of the regexes because compiling them takes longer than lexing most files.

@@ -14,13 +14,13 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from services.shared.config.errors import MISSING_VARIABLE, ConfigError, NullSecretError, ParseError, Position
-from services.shared.config.syntax.cursor import ReadBlock, Token, TokenKind
-from services.shared.config.syntax.includes import IncludeStack, ReadFile, read_text, resolve
-from services.shared.config.syntax.lexer import Lexer
-from services.shared.config.syntax.values import BCRYPT_PREFIX, TRUE_WORDS, VALUES_MAX, ConfigMap, Data, Date, Value
-from services.shared.config.units import parse_integer
-from services.shared.wire.quote import quote
+from natsfleet.shared.config.errors import MISSING_VARIABLE, ConfigError, NullSecretError, ParseError, Position
+from natsfleet.shared.config.syntax.cursor import ReadBlock, Token, TokenKind
+from natsfleet.shared.config.syntax.includes import IncludeStack, ReadFile, read_text, resolve
+from natsfleet.shared.config.syntax.lexer import Lexer
+from natsfleet.shared.config.syntax.values import BCRYPT_PREFIX, TRUE_WORDS, VALUES_MAX, ConfigMap, Data, Date, Value
+from natsfleet.shared.config.units import parse_integer
+from natsfleet.shared.wire.quote import quote
 
 LARGE_TEXT_CHARS: Final = 4096
 """The lexer has read a shorter text before `plain_blocks` would be imported."""
@@ -127,7 +127,7 @@ class _Parser:
         if is_main_file and read_block is not None and (block := read_block(text.index("{"), 0)):
             assert isinstance(block.value.data, dict)
             return block.value.data  # Plain JSON means the same in both syntaxes.
-        from services.shared.config.syntax.json_lexer import json_tokens
+        from natsfleet.shared.config.syntax.json_lexer import json_tokens
 
         session.notes.has_json = True
         return self._read(json_tokens(text, read_block))
@@ -135,7 +135,7 @@ class _Parser:
     def _block_reader(self, text: str, *, is_json: bool) -> ReadBlock | None:
         if len(text) < LARGE_TEXT_CHARS:
             return None
-        from services.shared.config.syntax.plain_blocks import PlainBlocks
+        from natsfleet.shared.config.syntax.plain_blocks import PlainBlocks
 
         return PlainBlocks(text, file=self._file, is_json=is_json, find_variable=partial(_find, self._frames)).read
 
@@ -316,7 +316,7 @@ class _Parser:
 def _is_json(text: str) -> bool:
     if not _STARTS_LIKE_JSON.match(text):
         return False
-    from services.shared.config.syntax.json_lexer import is_json_object  # Lazy import: rarely used.
+    from natsfleet.shared.config.syntax.json_lexer import is_json_object  # Lazy import: rarely used.
 
     return is_json_object(text)
 

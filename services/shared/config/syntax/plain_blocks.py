@@ -10,10 +10,10 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from services.shared.config.errors import ParseError
-from services.shared.config.syntax.cursor import Block, Cursor, TokenKind
-from services.shared.config.syntax.scalars import read_scalar
-from services.shared.config.syntax.values import (
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.config.syntax.cursor import Block, Cursor, TokenKind
+from natsfleet.shared.config.syntax.scalars import read_scalar
+from natsfleet.shared.config.syntax.values import (
     BCRYPT_PREFIX,
     FALSE_WORDS,
     NESTING_MAX,
@@ -23,7 +23,7 @@ from services.shared.config.syntax.values import (
     Source,
     Value,
 )
-from services.shared.config.units import parse_integer
+from natsfleet.shared.config.units import parse_integer
 
 # Only single characters are repeated possessively, because Python before 3.11.5 gets that wrong for groups.
 _GAP: Final = r"[ \t\r\n]*+(?:(?![#/])|(?:(?:#|//)[^\r\n]*+[ \t\r\n]*+)+)"

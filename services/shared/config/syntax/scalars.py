@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind
-from services.shared.config.syntax.values import FALSE_WORDS, TRUE_WORDS, byte_length
+from natsfleet.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind
+from natsfleet.shared.config.syntax.values import FALSE_WORDS, TRUE_WORDS, byte_length
 
 _BARE_STRING = re.compile(r"[^\n\r;,\]} \t'\\]*")
 _QUOTED = re.compile(r'[^"\\]*')

@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.errors import Position
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.config.errors import Position
+from natsfleet.shared.telemetry.redaction import repr_without
 
 VALUES_MAX: Final = 5_000_000
 NESTING_MAX: Final = 100

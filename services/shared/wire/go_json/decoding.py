@@ -18,9 +18,9 @@ from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, Union, ca
 
 from msgspec import Struct
 
-from services.shared.wire.go_json.fields import INTEGER_RANGES, Choice, GoType, JsonObject, Verbatim, list_fields
-from services.shared.wire.quote import quote
-from services.shared.wire.untrusted_json import (
+from natsfleet.shared.wire.go_json.fields import INTEGER_RANGES, Choice, GoType, JsonObject, Verbatim, list_fields
+from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.untrusted_json import (
     parse_json,
 )
 

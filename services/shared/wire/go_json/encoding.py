@@ -9,8 +9,8 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from services.shared.wire.go_json.fields import JsonObject, Verbatim, list_fields
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.wire.go_json.fields import JsonObject, Verbatim, list_fields
+from natsfleet.shared.wire.json_text import encode_json
 
 
 def to_json(value: object) -> Any:

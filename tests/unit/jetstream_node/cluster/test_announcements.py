@@ -7,8 +7,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.roster import OFFLINE_AFTER_NS, Roster
-from services.jetstream_node.meta.announcement import Announcement, decode_announcement, derive_node_id
+from natsfleet.jetstream_node.cluster.roster import OFFLINE_AFTER_NS, Roster
+from natsfleet.jetstream_node.meta.announcement import Announcement, decode_announcement, derive_node_id
 
 ONE = Announcement(
     node_id=1,

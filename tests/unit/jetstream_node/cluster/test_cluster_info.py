@@ -7,20 +7,20 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.info import (
+from natsfleet.jetstream_node.cluster.info import (
     ClusterContext,
     build_cluster_info,
     build_meta_info,
     build_move_info,
     format_group_name,
 )
-from services.jetstream_node.cluster.stepdown import choose_transferee
-from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
-from services.jetstream_node.schema.config import ConsumerConfig, Placement, StreamConfig, count_consumer_replicas
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.engine.operations import RaftStatus
-from services.shared.system.jetstream_status import ApiBacklog
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.cluster.stepdown import choose_transferee
+from natsfleet.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, Placement, StreamConfig, count_consumer_replicas
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.engine.operations import RaftStatus
+from natsfleet.shared.system.jetstream_status import ApiBacklog
+from natsfleet.shared.wire.go_json.decoding import from_json
 from tests.kit.json_values import returning_json
 from tests.unit.jetstream_node.cluster.test_announcements import ONE, OTHER
 

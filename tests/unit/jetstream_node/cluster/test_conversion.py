@@ -6,13 +6,13 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.conversion import ABSENT_NODES_TIMEOUT_S, Conversion
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.roster import Roster
-from services.jetstream_node.meta.announcement import Announcement, decode_announcement
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.shared.wire.stored_formats import UPGRADE_PATHS
+from natsfleet.jetstream_node.cluster.conversion import ABSENT_NODES_TIMEOUT_S, Conversion
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.roster import Roster
+from natsfleet.jetstream_node.meta.announcement import Announcement, decode_announcement
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.shared.wire.stored_formats import UPGRADE_PATHS
 
 NAMES = {"name": "a", "server_id": "A", "cluster": "C", "domain": ""}
 LOCAL = Announcement(

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import trio
 import trio.testing
 
-from services.jetstream_node.cluster.leaders import STEP_DOWN_MEMORY_NS, TRANSFER_TIMEOUT_S, LeaderTracker
+from natsfleet.jetstream_node.cluster.leaders import STEP_DOWN_MEMORY_NS, TRANSFER_TIMEOUT_S, LeaderTracker
 
 
 async def test_offline_node_is_not_leader() -> None:

@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.roster import Roster
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.cluster.membership import Membership
+from natsfleet.jetstream_node.cluster.roster import Roster
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
 
 
 async def test_last_announcement_of_a_dead_node_does_not_revive_it() -> None:

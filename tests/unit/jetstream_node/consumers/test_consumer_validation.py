@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.consumers.sourcing import adapt_config
-from services.jetstream_node.consumers.validation import normalize_config, validate_update
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Stream
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.consumers.sourcing import adapt_config
+from natsfleet.jetstream_node.consumers.validation import normalize_config, validate_update
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.wire.go_json.decoding import from_json
 
 SECOND_NS = 1_000_000_000
 

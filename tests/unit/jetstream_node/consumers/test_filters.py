@@ -6,10 +6,10 @@ from itertools import combinations_with_replacement, permutations, product
 
 import pytest
 
-from services.jetstream_node.consumers.filters import has_redundant_filter
-from services.jetstream_node.consumers.index import FilterTree
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.subjects.tokens import covers, is_valid_subject, overlap
+from natsfleet.jetstream_node.consumers.filters import has_redundant_filter
+from natsfleet.jetstream_node.consumers.index import FilterTree
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.subjects.tokens import covers, is_valid_subject, overlap
 
 
 def make_tree(filters: list[str]) -> FilterTree:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.consumers.index import ConsumerIndex
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
 
 SOURCING = ConsumerConfig(direct=True, sourcing=True)
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 
-from services.jetstream_node.consumers.records import build_record
-from services.jetstream_node.meta.entries import CreateStream, DeleteConsumer, RecordConsumers, decode_entry
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.streams.registry import Consumer
-from services.shared.wire.go_json.encoding import encode_struct
+from natsfleet.jetstream_node.consumers.records import build_record
+from natsfleet.jetstream_node.meta.entries import CreateStream, DeleteConsumer, RecordConsumers, decode_entry
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.streams.registry import Consumer
+from natsfleet.shared.wire.go_json.encoding import encode_struct
 
 
 def test_record_leaves_out_expiring_consumers_and_has_a_limit() -> None:

@@ -5,20 +5,20 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from services.jetstream_node.declarations.changes import DeclarationError, find_obstacle, plan_update
-from services.jetstream_node.declarations.checks import check_declarations, digest_declarations
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.extension import Stance
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.staging import add_marker
-from services.jetstream_node.streams.validation import normalize_config
-from services.shared.config.errors import ConfigError
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.config.units import HOUR, MINUTE
-from services.shared.config.validation import validate_options
+from natsfleet.jetstream_node.declarations.changes import DeclarationError, find_obstacle, plan_update
+from natsfleet.jetstream_node.declarations.checks import check_declarations, digest_declarations
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.extension import Stance
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.staging import add_marker
+from natsfleet.jetstream_node.streams.validation import normalize_config
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.config.units import HOUR, MINUTE
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer
 from tests.kit.tenants import memory_resolver

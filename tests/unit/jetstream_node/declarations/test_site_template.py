@@ -7,21 +7,21 @@ from types import SimpleNamespace
 
 import pytest
 
-from services.jetstream_node.declarations.checks import check_declarations, check_hub_declarations, check_options
-from services.jetstream_node.declarations.hub_template import MISSING_COPY_S, HubTemplate
-from services.jetstream_node.schema.config import StreamConfig
-from services.shared.config.declared_json import build_api_config
-from services.shared.config.errors import ConfigError
-from services.shared.config.options.declarations import SiteGrant
-from services.shared.config.site_template import (
+from natsfleet.jetstream_node.declarations.checks import check_declarations, check_hub_declarations, check_options
+from natsfleet.jetstream_node.declarations.hub_template import MISSING_COPY_S, HubTemplate
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.shared.config.declared_json import build_api_config
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.options.declarations import SiteGrant
+from natsfleet.shared.config.site_template import (
     build_site_template,
     combine_grants,
     format_template_file,
     list_hub_streams,
     list_merged_streams,
 )
-from services.shared.config.units import HOUR
-from services.shared.config.validation import validate_options
+from natsfleet.shared.config.units import HOUR
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import load
 from tests.kit.servers import REPOSITORY
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.jetstream_node.meta.extension import Facts, Intent, Stance, decide, read_intent
-from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-from services.shared.config.options.node import DomainOptions, Options
+from natsfleet.jetstream_node.meta.extension import Facts, Intent, Stance, decide, read_intent
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+from natsfleet.shared.config.options.node import DomainOptions, Options
 
 SYSTEM = {"account": "$SYS"}
 

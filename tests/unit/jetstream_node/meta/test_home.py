@@ -2,11 +2,11 @@
 
 import pytest
 
-from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.entries import NodeRecord
-from services.jetstream_node.meta.home import Adopt, DomainView, Wait, decide
-from services.shared.role_link.info import RemoteCluster
-from services.shared.wire.go_json.encoding import to_json
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.entries import NodeRecord
+from natsfleet.jetstream_node.meta.home import Adopt, DomainView, Wait, decide
+from natsfleet.shared.role_link.info import RemoteCluster
+from natsfleet.shared.wire.go_json.encoding import to_json
 
 RECORD = {"storage_epoch": 1, "incarnation": 1, "tags": (), "memory_bytes": 1, "file_bytes": 1}
 LED = {"is_member": True, "leader": 0xB1, "meta_id": 7}

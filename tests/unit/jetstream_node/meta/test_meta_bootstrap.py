@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from services.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Join, PeerStatus, decide
+from natsfleet.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Join, PeerStatus, decide
 
 
 class Node:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.announcement import Announcement, decode_announcement
-from services.jetstream_node.meta.bootstrap import has_missed_removal
+from natsfleet.jetstream_node.meta.announcement import Announcement, decode_announcement
+from natsfleet.jetstream_node.meta.bootstrap import has_missed_removal
 
 LOCAL = Announcement(
     node_id=3,

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.meta.placement import Candidate, list_absent, select_peers
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.meta.placement import Candidate, list_absent, select_peers
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.go_json.decoding import from_json
 
 
 def node(node_id: int, *tags: str, **overrides: Any) -> Candidate:

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.removal import RemovalError, check_meta_quorum, may_lose_messages, select_leaving
-from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
-from services.jetstream_node.schema.config import StreamConfig
-from services.shared.system.removal import Removal
+from natsfleet.jetstream_node.meta.removal import RemovalError, check_meta_quorum, may_lose_messages, select_leaving
+from natsfleet.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.shared.system.removal import Removal
 
 CONFIG = StreamConfig(name="S", num_replicas=3)
 SETTLED = StreamAssignment(account="A", group=1, config=CONFIG, created="t", peers=(1, 2, 3))

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.meta.entries import MetaEntry, decode_entry
-from services.jetstream_node.meta.state_machine import (
+from natsfleet.jetstream_node.meta.entries import MetaEntry, decode_entry
+from natsfleet.jetstream_node.meta.state_machine import (
     STREAMS_PER_STEP,
     AssignmentChange,
     MetaStateMachine,

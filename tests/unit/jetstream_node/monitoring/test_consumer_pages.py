@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from services.jetstream_node.monitoring.consumer_pages import for_each_consumer, split_groups
-from services.shared.engine import queries
-from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
+from natsfleet.jetstream_node.monitoring.consumer_pages import for_each_consumer, split_groups
+from natsfleet.shared.engine import queries
+from natsfleet.shared.process.batches import BATCH_SIZE, PAGE_SIZE
 
 
 class Store:

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import trio
 
-from services.jetstream_node.monitoring.incidents import CHECK_INTERVAL_S, STALLED_CHECKS, IncidentReporter
-from services.shared.engine.operations import META
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.monitoring.incidents import CHECK_INTERVAL_S, STALLED_CHECKS, IncidentReporter
+from natsfleet.shared.engine.operations import META
+from natsfleet.shared.telemetry.log import Logger
 
 UNREPLICATED, UNOPENED, WITHOUT_ACCOUNT, STALLED = 1, 2, 3, 4
 

@@ -10,16 +10,16 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.replicas.transfers import ACK_GRACE_S, HANDOVER_S, REQUESTS_TIMEOUT_S, LeaderTransfers
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.engine.operations import CompleteTransfer, ConfirmLeadership
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.replicas.transfers import ACK_GRACE_S, HANDOVER_S, REQUESTS_TIMEOUT_S, LeaderTransfers
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.engine.operations import CompleteTransfer, ConfirmLeadership
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.eventually import pace
 
 ME, OTHER, GROUP = 1, 2, 7

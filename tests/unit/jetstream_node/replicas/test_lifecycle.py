@@ -9,16 +9,16 @@ import pytest
 import trio
 import trio.testing
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.transport.interest import InterestWatches
-from services.shared.engine.messages import Subscription
-from services.shared.engine.queries import ConsumerDefinition, ConsumerDefinitions
-from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.replicas.lifecycle import StreamLifecycle
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.transport.interest import InterestWatches
+from natsfleet.shared.engine.messages import Subscription
+from natsfleet.shared.engine.queries import ConsumerDefinition, ConsumerDefinitions
+from natsfleet.shared.process.batches import BATCH_SIZE, PAGE_SIZE
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 ACCOUNT = Account("A", 1, is_system=False, limits=None)
 

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.entries import decode_entry
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.process.batches import BATCH_SIZE
-from services.shared.telemetry.log import Logger
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.entries import decode_entry
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.process.batches import BATCH_SIZE
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 ME = 1
 GROUPS = range(1, 1001)

@@ -7,13 +7,13 @@ from typing import Any
 
 import trio
 
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.entries import MetaEntry, decode_entry
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.streams.registry import Registry
-from services.shared.engine.operations import RaftStatus, RemoveStream
-from services.shared.telemetry.log import Logger
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.entries import MetaEntry, decode_entry
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.jetstream_node.streams.registry import Registry
+from natsfleet.shared.engine.operations import RaftStatus, RemoveStream
+from natsfleet.shared.telemetry.log import Logger
 
 ME = 1
 

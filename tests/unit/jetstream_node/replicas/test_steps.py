@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
-from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
-from services.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from natsfleet.jetstream_node.replicas.steps import ReplicaState, Step, next_step
+from natsfleet.jetstream_node.schema.config import StreamConfig
 
 ASSIGNMENT = StreamAssignment(
     account="A", group=1, config=StreamConfig(name="S"), created="t", peers=(1, 2, 3), version=5

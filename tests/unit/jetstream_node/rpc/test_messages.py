@@ -7,17 +7,17 @@ import json
 import msgspec
 import pytest
 
-from services.jetstream_node.rpc.messages import (
+from natsfleet.jetstream_node.rpc.messages import (
     ConsumerConfigs,
     RpcRequest,
     decode_call,
     decode_peer_call,
     decode_responses,
 )
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamConsumerLimits
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.go_json.fields import JsonObject
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamConsumerLimits
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.go_json.fields import JsonObject
 from tests.kit.json_values import as_json
 
 STREAM = {"account": "A", "name": "S"}

@@ -9,13 +9,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from services.jetstream_node.meta.entries import Barrier
-from services.jetstream_node.rpc.messages import GetUsage, LedTotals, RequestFailure, RpcResponse, Usage
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.internal_subjects import ClusterSubjects
-from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json
+from natsfleet.jetstream_node.meta.entries import Barrier
+from natsfleet.jetstream_node.rpc.messages import GetUsage, LedTotals, RequestFailure, RpcResponse, Usage
+from natsfleet.jetstream_node.rpc.peer_rpc import PeerRpc
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.internal_subjects import ClusterSubjects
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.json_text import encode_json
 
 MALFORMED = [b"", b"[]", b'{"by":"x"}', b'{"done":"x"}', b'{"done":{"x":1,"tiers":1}}', b'{"refused":[1]}']
 USAGE = b'{"by":2,"done":{"bytes":3,"consumers":4}}'

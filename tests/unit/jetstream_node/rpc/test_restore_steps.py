@@ -7,15 +7,15 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from services.jetstream_node.backup.consumers import PositionStep
-from services.jetstream_node.rpc.handlers import RpcHandlers
-from services.jetstream_node.rpc.messages import LoadMessages, MarkEmptied, RestoreConsumer
-from services.jetstream_node.rpc.peer_rpc import SERIES_AT_ONCE, PeerRpc
-from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.transport.requester import Requester
-from services.shared.wire.internal_subjects import ClusterSubjects
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.backup.consumers import PositionStep
+from natsfleet.jetstream_node.rpc.handlers import RpcHandlers
+from natsfleet.jetstream_node.rpc.messages import LoadMessages, MarkEmptied, RestoreConsumer
+from natsfleet.jetstream_node.rpc.peer_rpc import SERIES_AT_ONCE, PeerRpc
+from natsfleet.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.transport.requester import Requester
+from natsfleet.shared.wire.internal_subjects import ClusterSubjects
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 GROUP, CALLER, LEADER = 7, 1, 2
 STEP = RestoreConsumer(PositionStep("C", {}))

@@ -8,13 +8,13 @@ from typing import Annotated, Literal
 import pytest
 from msgspec import field
 
-from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode, decode_consumer_config, decode_optional, is_empty
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Consumer
-from services.shared.wire.go_json.decoding import from_json
-from services.shared.wire.go_json.encoding import to_json
-from services.shared.wire.go_json.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
+from natsfleet.jetstream_node.schema.config import ConsumerConfig
+from natsfleet.jetstream_node.schema.decoding import decode, decode_consumer_config, decode_optional, is_empty
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Consumer
+from natsfleet.shared.wire.go_json.decoding import from_json
+from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.go_json.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
 
 
 class Inner(Verbatim, frozen=True):

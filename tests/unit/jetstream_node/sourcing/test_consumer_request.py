@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.consumer_request import build_consumer_request
-from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.source_cycles import has_cycle
-from services.jetstream_node.streams.sources import keep_encoding, list_sources
-from services.jetstream_node.streams.validation import normalize_config, validate_update
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.base62 import short_hash
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.consumer_request import build_consumer_request
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.source_cycles import has_cycle
+from natsfleet.jetstream_node.streams.sources import keep_encoding, list_sources
+from natsfleet.jetstream_node.streams.validation import normalize_config, validate_update
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.go_json.decoding import from_json
 
 
 def make_config(**overrides: Any) -> StreamConfig:

@@ -3,9 +3,9 @@
 import json
 from types import SimpleNamespace
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.sourcing.origin_client import OriginClient
-from services.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.sourcing.origin_client import OriginClient
+from natsfleet.jetstream_node.streams.registry import Stream
 from tests.unit.jetstream_node.sourcing.test_consumer_request import make_config
 
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.jetstream_node.sourcing.link import HOLD_S, IN_FLIGHT_MAX, Pacer
+from natsfleet.jetstream_node.sourcing.link import HOLD_S, IN_FLIGHT_MAX, Pacer
 
 
 @pytest.mark.parametrize("is_answered", [True, False])

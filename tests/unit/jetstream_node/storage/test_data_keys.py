@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, new_key, open_keys, wrap_keys
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.files.atomic_write import CorruptFileError
+from natsfleet.jetstream_node.storage.encryption import DecryptionError, FileKeys, new_key, open_keys, wrap_keys
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.files.atomic_write import CorruptFileError
 
 TEXT = '{"streams": ["ORDERS"]}'
 random_bytes = random.Random(7).randbytes

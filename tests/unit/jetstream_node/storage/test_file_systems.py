@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.jetstream_node.storage.directory import describe_limits
-from services.shared.linux.mounts import Mount, parse_mount
+from natsfleet.jetstream_node.storage.directory import describe_limits
+from natsfleet.shared.linux.mounts import Mount, parse_mount
 
 MOUNTINFO = r"""22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
 220 22 0:40 / /my\040-\040data rw,relatime shared:7 master:2 - nfs4 host:/my\040export rw,vers=4.2

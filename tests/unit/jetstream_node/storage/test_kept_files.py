@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.jetstream_node.storage.kept_files import KeptFiles
+from natsfleet.jetstream_node.storage.kept_files import KeptFiles
 
 
 def test_deletion_is_reported_once_although_a_write_has_replaced_the_file(tmp_path):

@@ -10,11 +10,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, new_key, wrap_keys
-from services.jetstream_node.storage.key_files import FILES, read_keys
-from services.jetstream_node.storage.meta_store import FILE as META_FILE
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.files.atomic_write import CorruptFileError, read_checksummed, write_checksummed
+from natsfleet.jetstream_node.storage.encryption import DecryptionError, FileKeys, new_key, wrap_keys
+from natsfleet.jetstream_node.storage.key_files import FILES, read_keys
+from natsfleet.jetstream_node.storage.meta_store import FILE as META_FILE
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.files.atomic_write import CorruptFileError, read_checksummed, write_checksummed
 
 
 def load_keys(

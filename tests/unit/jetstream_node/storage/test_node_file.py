@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from services.jetstream_node.meta.announcement import derive_node_id
-from services.jetstream_node.meta.bootstrap import BootstrapVote
-from services.jetstream_node.meta.entries import decode_entry
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.storage.encryption import FileKeys
-from services.jetstream_node.storage.meta_store import FILE as META_FILE
-from services.jetstream_node.storage.node_file import FILE, FILES, NodeFile
-from services.shared.files.atomic_write import write_checksummed
+from natsfleet.jetstream_node.meta.announcement import derive_node_id
+from natsfleet.jetstream_node.meta.bootstrap import BootstrapVote
+from natsfleet.jetstream_node.meta.entries import decode_entry
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.storage.encryption import FileKeys
+from natsfleet.jetstream_node.storage.meta_store import FILE as META_FILE
+from natsfleet.jetstream_node.storage.node_file import FILE, FILES, NodeFile
+from natsfleet.shared.files.atomic_write import write_checksummed
 
 
 def open_node_file(directory: Path, *, clustered: bool = True, warnings: list[str] | None = None) -> NodeFile:

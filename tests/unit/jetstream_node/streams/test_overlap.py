@@ -7,9 +7,9 @@ from itertools import combinations, product
 
 import pytest
 
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
-from services.shared.subjects.tokens import covers, overlap
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
+from natsfleet.shared.subjects.tokens import covers, overlap
 
 
 def test_agrees_with_pairwise_comparison() -> None:

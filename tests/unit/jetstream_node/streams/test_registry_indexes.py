@@ -8,14 +8,14 @@ import random
 
 import pytest
 
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.placement import NodeLoads
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.config import StreamConfig, StreamSource
-from services.jetstream_node.streams.registry import Account, Registry
-from services.jetstream_node.streams.subject_index import SubjectIndex
-from services.shared.subjects.tokens import overlap
-from services.shared.wire.go_json.encoding import to_json
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.placement import NodeLoads
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.schema.config import StreamConfig, StreamSource
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.jetstream_node.streams.subject_index import SubjectIndex
+from natsfleet.shared.subjects.tokens import overlap
+from natsfleet.shared.wire.go_json.encoding import to_json
 
 NODES = (1, 2, 3)
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.schema.config import StreamConfig, encode_config
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.validation import check_subject_overlap, normalize_config, validate_update
-from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.schema.config import StreamConfig, encode_config
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.validation import check_subject_overlap, normalize_config, validate_update
+from natsfleet.shared.config.options.jetstream import JetStreamLimits
+from natsfleet.shared.wire.go_json.decoding import from_json
 
 HOUR_NS = 3_600_000_000_000
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
-from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions
-from services.shared.engine.messages import Subscription
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
+from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from natsfleet.jetstream_node.streams.registry import Account, Consumer, Stream
+from natsfleet.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions
+from natsfleet.shared.engine.messages import Subscription
+from natsfleet.shared.wire.go_json.decoding import from_json
 
 ACCOUNT = Account("$G", 3, is_system=False, limits=None)
 CONFIG = StreamConfig(name="S", subjects=["a", "b.>"], allow_direct=True)

@@ -8,8 +8,8 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from services.jetstream_node.transport.requester import Requester
-from services.shared.engine.events import Delivery
+from natsfleet.jetstream_node.transport.requester import Requester
+from natsfleet.shared.engine.events import Delivery
 
 TIMEOUT_S = 4.0
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from trio.testing import wait_all_tasks_blocked
 
-from services.jetstream_node.transport.publisher import WakeupBatcher
+from natsfleet.jetstream_node.transport.publisher import WakeupBatcher
 
 
 async def test_each_turn_ends_with_one_release() -> None:

@@ -8,18 +8,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.monitor.console import settings
-from services.monitor.console.endpoints import render_shell
-from services.monitor.console.login.payloads import describe, to_bytes, to_editable
-from services.monitor.console.pages.configuration import describe_settings
-from services.monitor.console.pages.runbook import _read_entries, parse_entry
-from services.monitor.console.publishers import Publisher
-from services.shared.client.errors import CommandError
-from services.shared.client.redrive.letters import StoredMessage
-from services.shared.problems.kinds import KINDS
-from services.shared.problems.stall import explain_stall
-from services.shared.system.reports import ConsumerStatus
-from services.shared.wire.plurals import counted
+from natsfleet.monitor.console import settings
+from natsfleet.monitor.console.endpoints import render_shell
+from natsfleet.monitor.console.login.payloads import describe, to_bytes, to_editable
+from natsfleet.monitor.console.pages.configuration import describe_settings
+from natsfleet.monitor.console.pages.runbook import _read_entries, parse_entry
+from natsfleet.monitor.console.publishers import Publisher
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.redrive.letters import StoredMessage
+from natsfleet.shared.problems.kinds import KINDS
+from natsfleet.shared.problems.stall import explain_stall
+from natsfleet.shared.system.reports import ConsumerStatus
+from natsfleet.shared.wire.plurals import counted
 from tests.kit.servers import REPOSITORY
 
 NUMBERS = st.integers(1, 2**63 - 1) | st.integers(1, 999).map(lambda count: count * 3600 * 10**9)

@@ -5,13 +5,13 @@ import json
 from math import isnan, nan
 from xml.etree.ElementTree import fromstring
 
-from services.monitor.console.pages.charts import Line, sum_steps
-from services.monitor.console.pages.drawing import draw_lines
-from services.monitor.console.trends import recorder
-from services.monitor.console.trends.followed import FOLLOWED_MAX, Figures, Followed, Record, Target
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.series import HISTORY_S
-from services.shared.process.role_plan import Identity
+from natsfleet.monitor.console.pages.charts import Line, sum_steps
+from natsfleet.monitor.console.pages.drawing import draw_lines
+from natsfleet.monitor.console.trends import recorder
+from natsfleet.monitor.console.trends.followed import FOLLOWED_MAX, Figures, Followed, Record, Target
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
+from natsfleet.monitor.system.series import HISTORY_S
+from natsfleet.shared.process.role_plan import Identity
 
 NODES = [ServerRef("A", "n1"), ServerRef("B", "n2"), ServerRef("C", "n3")]
 

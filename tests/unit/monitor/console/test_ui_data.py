@@ -9,12 +9,12 @@ from typing import Any
 
 from starlette.requests import Request
 
-from services.monitor.console.summary import Summary
-from services.monitor.problems.watcher import ProblemWatcher
-from services.monitor.system.client import ServerQueryClient
-from services.monitor.system.history import History
-from services.monitor.system.link import LinkTimeoutError, ReplyHandler
-from services.shared.process.role_plan import Identity
+from natsfleet.monitor.console.summary import Summary
+from natsfleet.monitor.problems.watcher import ProblemWatcher
+from natsfleet.monitor.system.client import ServerQueryClient
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.system.link import LinkTimeoutError, ReplyHandler
+from natsfleet.shared.process.role_plan import Identity
 
 STATISTICS: dict[str, Any] = {
     "start": "2026-11-24T10:00:00.123456789Z",

@@ -8,13 +8,13 @@ import msgspec
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as read_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as read_plain
 
-from services.monitor.metrics import exposition, native
-from services.monitor.metrics.endpoint import FLATTENED_VIEWS
-from services.monitor.metrics.exporter import ExporterMetrics
-from services.monitor.metrics.views import ExporterViews, NativeViews
-from services.monitor.system.views import AccountDetail
-from services.shared.config.options.node import METRICS_OBJECTS_MAX
-from services.shared.linux.usage import RoleUsage
+from natsfleet.monitor.metrics import exposition, native
+from natsfleet.monitor.metrics.endpoint import FLATTENED_VIEWS
+from natsfleet.monitor.metrics.exporter import ExporterMetrics
+from natsfleet.monitor.metrics.views import ExporterViews, NativeViews
+from natsfleet.monitor.system.views import AccountDetail
+from natsfleet.shared.config.options.node import METRICS_OBJECTS_MAX
+from natsfleet.shared.linux.usage import RoleUsage
 from tests.kit.recorded_pages import load_recorded_page
 
 Values = dict[tuple[str, tuple[tuple[str, str], ...]], float]

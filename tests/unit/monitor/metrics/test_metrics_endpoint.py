@@ -7,11 +7,11 @@ import json
 
 from starlette.requests import Request
 
-from services.monitor.metrics.endpoint import MetricsEndpoint
-from services.monitor.system.client import ServerQueryClient
-from services.monitor.system.link import LinkLostError, ReplyHandler
-from services.monitor.web.responses import HttpResponse
-from services.shared.process.role_plan import Identity
+from natsfleet.monitor.metrics.endpoint import MetricsEndpoint
+from natsfleet.monitor.system.client import ServerQueryClient
+from natsfleet.monitor.system.link import LinkLostError, ReplyHandler
+from natsfleet.monitor.web.responses import HttpResponse
+from natsfleet.shared.process.role_plan import Identity
 from tests.kit.recorded_pages import load_recorded_page
 
 PAGES = {

@@ -6,13 +6,13 @@ from typing import Any
 
 import msgspec
 
-from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
-from services.monitor.metrics.object_limit import ObjectLimit
-from services.monitor.metrics.streams import collect_stream_metrics
-from services.monitor.metrics.views import NativeViews
-from services.monitor.system.jsz import Jsz
-from services.shared.problems.kinds import build_problem
-from services.shared.system.reports import StreamName
+from natsfleet.monitor.metrics.exporter_streams import ExporterStreamMetrics
+from natsfleet.monitor.metrics.object_limit import ObjectLimit
+from natsfleet.monitor.metrics.streams import collect_stream_metrics
+from natsfleet.monitor.metrics.views import NativeViews
+from natsfleet.monitor.system.jsz import Jsz
+from natsfleet.shared.problems.kinds import build_problem
+from natsfleet.shared.system.reports import StreamName
 from tests.kit.recorded_pages import load_recorded_page
 from tests.unit.monitor.metrics.test_metrics import views
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from natsfleet.monitor.metrics.times import parse_rtt_s, parse_timestamp_s, parse_uptime_s
 
 
 @pytest.mark.parametrize(

@@ -3,13 +3,13 @@
 import re
 from typing import get_args
 
-from services.shared.problems.causes import RULES
-from services.shared.problems.kinds import KINDS
-from services.shared.system.causes import CLOSE_CAUSES, Cause, find_error_cause
-from services.shared.system.harms import OBJECTS_MAX, WINDOW_S, HarmCounts
-from services.shared.wire import errors
-from services.shared.wire.close_reasons import CloseReason
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.problems.causes import RULES
+from natsfleet.shared.problems.kinds import KINDS
+from natsfleet.shared.system.causes import CLOSE_CAUSES, Cause, find_error_cause
+from natsfleet.shared.system.harms import OBJECTS_MAX, WINDOW_S, HarmCounts
+from natsfleet.shared.wire import errors
+from natsfleet.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.servers import REPOSITORY
 
 UNREPORTED = {"client_error", "login", "trace_skipped"}

@@ -6,16 +6,16 @@ import re
 import yaml
 from msgspec.structs import replace
 
-from services.monitor.cluster.quorum import compute_quorums
-from services.monitor.console.pages.charts import MESSAGES, sum_steps
-from services.monitor.problems.checks import find_problems
-from services.monitor.problems.observation import Observation, Server
-from services.monitor.system.client import ServerRef
-from services.monitor.system.history import SERVERS_MAX, History
-from services.monitor.system.series import HISTORY_S
-from services.monitor.system.views import Leafnode, Link, Statistics
-from services.shared.problems.kinds import KINDS
-from services.shared.system import reports
+from natsfleet.monitor.cluster.quorum import compute_quorums
+from natsfleet.monitor.console.pages.charts import MESSAGES, sum_steps
+from natsfleet.monitor.problems.checks import find_problems
+from natsfleet.monitor.problems.observation import Observation, Server
+from natsfleet.monitor.system.client import ServerRef
+from natsfleet.monitor.system.history import SERVERS_MAX, History
+from natsfleet.monitor.system.series import HISTORY_S
+from natsfleet.monitor.system.views import Leafnode, Link, Statistics
+from natsfleet.shared.problems.kinds import KINDS
+from natsfleet.shared.system import reports
 from tests.kit.servers import REPOSITORY
 
 NOW_S = 1_800_000_000

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from services.monitor.system.link import Link, LinkLostError, LinkTimeoutError
+from natsfleet.monitor.system.link import Link, LinkLostError, LinkTimeoutError
 
 DEADLINE_S = 10
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.monitor.system.raw_json import indent_json, join_object, split_object
+from natsfleet.monitor.system.raw_json import indent_json, join_object, split_object
 
 STRINGS = st.text(st.characters(codec="utf-8"))
 VALUES = st.recursive(

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from services.monitor.system.client import NoSuchServerError, ServerQueryClient, ServerRef, ServerReply
-from services.monitor.system.link import LinkLostError, LinkTimeoutError, ReplyHandler
-from services.shared.process.role_plan import Identity
+from natsfleet.monitor.system.client import NoSuchServerError, ServerQueryClient, ServerRef, ServerReply
+from natsfleet.monitor.system.link import LinkLostError, LinkTimeoutError, ReplyHandler
+from natsfleet.shared.process.role_plan import Identity
 from tests.kit.monitoring import make_reply
 
 IDENTITY = Identity(server_id="N1", server_name="n1", xkey="")
@@ -126,7 +126,7 @@ def test_jetstream_request_is_repeated_and_either_answer_counts(
             await (self.is_repeated if number == answered else asyncio.Event()).wait()
             return await super().request(subject, body, timeout_s=timeout_s)
 
-    monkeypatch.setattr("services.monitor.system.client.HEALTH_REPEAT_S", 0.01)
-    monkeypatch.setattr("services.monitor.system.client.PAGE_REPEAT_S", 0.01)
+    monkeypatch.setattr("natsfleet.monitor.system.client.HEALTH_REPEAT_S", 0.01)
+    monkeypatch.setattr("natsfleet.monitor.system.client.PAGE_REPEAT_S", 0.01)
     [reply] = asyncio.run(asyncio.wait_for(ServerQueryClient(UnreliableLink(), IDENTITY).query(name), 10))
     assert reply.data == {"of": "N1"}

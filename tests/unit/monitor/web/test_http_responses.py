@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from services.monitor.system.client import ServerRef, ServerReply
-from services.monitor.web.endpoints import clean_path, normalize_base_path
-from services.monitor.web.responses import PageFormat, render_replies, render_reply
-from services.monitor.web.site import render_index_page
+from natsfleet.monitor.system.client import ServerRef, ServerReply
+from natsfleet.monitor.web.endpoints import clean_path, normalize_base_path
+from natsfleet.monitor.web.responses import PageFormat, render_replies, render_reply
+from natsfleet.monitor.web.site import render_index_page
 from tests.kit.monitoring import make_reply
 
 A, B, SAME_NAME_AS_A = ServerRef("NA", "a"), ServerRef("NB", "b"), ServerRef("NC", "a")

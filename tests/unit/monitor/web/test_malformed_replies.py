@@ -14,19 +14,19 @@ import httpx
 import msgspec
 import pytest
 
-from services.monitor.cluster.endpoints import safe_to_stop, why_quorum, why_stall
-from services.monitor.explain import why_delivery
-from services.monitor.metrics.endpoint import MetricsEndpoint
-from services.monitor.on_demand import OnDemand
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.history import History
-from services.monitor.system.link import ReplyHandler
-from services.monitor.web.pprof import PprofSite
-from services.monitor.web.site import Site
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import Identity, RolePlan
-from services.shared.system import reports
-from services.shared.telemetry.log import Logger
+from natsfleet.monitor.cluster.endpoints import safe_to_stop, why_quorum, why_stall
+from natsfleet.monitor.explain import why_delivery
+from natsfleet.monitor.metrics.endpoint import MetricsEndpoint
+from natsfleet.monitor.on_demand import OnDemand
+from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
+from natsfleet.monitor.system.history import History
+from natsfleet.monitor.system.link import ReplyHandler
+from natsfleet.monitor.web.pprof import PprofSite
+from natsfleet.monitor.web.site import Site
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import Identity, RolePlan
+from natsfleet.shared.system import reports
+from natsfleet.shared.telemetry.log import Logger
 from tests.kit.recorded_pages import load_recorded_page
 
 PAGES = (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.monitor.web import query
-from services.monitor.web.query import QueryError
+from natsfleet.monitor.web import query
+from natsfleet.monitor.web.query import QueryError
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.accounts.imports import (
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.accounts.imports import (
     AccountImports,
     ResolvedServiceImport,
     ResolvedStreamImport,
     imports_by_account,
 )
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
-from services.shared.config.options.node import Options
-from services.shared.process.steps import run_at_once
-from services.shared.telemetry.log import Logger
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.steps import run_at_once
+from natsfleet.shared.telemetry.log import Logger
 from tests.kit.stepped_engine import SteppedEngine
 
 EXPORTER = AccountOptions(

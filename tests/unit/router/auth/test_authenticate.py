@@ -8,22 +8,22 @@ from typing import Any
 import bcrypt
 import pytest
 
-from services.router.auth.authenticate import authenticate, authenticate_without_connect, check_connection_limit
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, compile_directory
-from services.router.auth.result import AuthContext, Authorized, AuthResult, CheckPassword, Rejected
-from services.shared.config.options.accounts import AccountLimits, AccountOptions
-from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.identity import nkeys
-from services.shared.identity.certificates import PeerCertificate
-from services.shared.identity.distinguished_names import parse_name
-from services.shared.identity.nkeys import KeyKind
-from services.shared.identity.passwords import matches_bcrypt
-from services.shared.identity.permissions import Permissions, SubjectPermission
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.authenticate import authenticate, authenticate_without_connect, check_connection_limit
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, compile_directory
+from natsfleet.router.auth.result import AuthContext, Authorized, AuthResult, CheckPassword, Rejected
+from natsfleet.shared.config.options.accounts import AccountLimits, AccountOptions
+from natsfleet.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.certificates import PeerCertificate
+from natsfleet.shared.identity.distinguished_names import parse_name
+from natsfleet.shared.identity.nkeys import KeyKind
+from natsfleet.shared.identity.passwords import matches_bcrypt
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 SEED = nkeys.generate(KeyKind.USER, entropy=bytes(range(32)))
 NKEY = nkeys.public_key(SEED)

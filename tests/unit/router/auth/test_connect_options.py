@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions, parse_connect_options
-from services.router.auth.errors import MalformedConnectError
+from natsfleet.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions, parse_connect_options
+from natsfleet.router.auth.errors import MalformedConnectError
 
 STRINGS = {
     "name": "name",

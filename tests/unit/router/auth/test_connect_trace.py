@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.auth.connect_trace import redact_connect
+from natsfleet.router.auth.connect_trace import redact_connect
 
 
 @pytest.mark.parametrize(

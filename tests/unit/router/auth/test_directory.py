@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, UserKind, compile_directory
-from services.router.auth.errors import AuthConfigError
-from services.shared.config.options.accounts import AccountLimits, AccountOptions
-from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
+from natsfleet.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, UserKind, compile_directory
+from natsfleet.router.auth.errors import AuthConfigError
+from natsfleet.shared.config.options.accounts import AccountLimits, AccountOptions
+from natsfleet.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
 
 SECOND_NS = 1_000_000_000
 NKEY = "UAB2CB576PHBBPQ5ODORRZ2LYCMWPZGWGCN2KDK7DXOIMZASKUY3RLKK"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 
-from services.router.auth.directory import Account, ConnectionType, JwtCredentials, ListenerKind, User, UserKind
-from services.router.auth.expiry_queue import ExpiryQueue
-from services.router.auth.result import ANONYMOUS, Authorized, ConnectionLimits
+from natsfleet.router.auth.directory import Account, ConnectionType, JwtCredentials, ListenerKind, User, UserKind
+from natsfleet.router.auth.expiry_queue import ExpiryQueue
+from natsfleet.router.auth.result import ANONYMOUS, Authorized, ConnectionLimits
 
 
 def authorized_until(expires_ns: int | None) -> Authorized:

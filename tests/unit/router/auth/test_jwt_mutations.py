@@ -11,18 +11,18 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from services.router.accounts.imports import imports_by_account
-from services.router.auth.authenticate import authenticate
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
-from services.router.auth.result import AuthContext, Authorized, Rejected
-from services.shared.config.jwt.account_claims import build_account_options
-from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
-from services.shared.config.options.node import Options
-from services.shared.config.options.operators import OperatorOptions
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import verify_jwt
-from services.shared.process.steps import run_at_once
+from natsfleet.router.accounts.imports import imports_by_account
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind, compile_directory
+from natsfleet.router.auth.result import AuthContext, Authorized, Rejected
+from natsfleet.shared.config.jwt.account_claims import build_account_options
+from natsfleet.shared.config.jwt.trusted_accounts import with_trusted_accounts
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.operators import OperatorOptions
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import verify_jwt
+from natsfleet.shared.process.steps import run_at_once
 from tests.kit.jwt_mutations import mutate_claims, mutate_text, resign
 from tests.kit.jwt_samples import (
     EXPORTER,

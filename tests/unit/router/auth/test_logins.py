@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-from services.router.auth.directory import Account, ConnectionType, ListenerKind, User, UserKind
-from services.router.auth.logins import Login, Logins
-from services.router.auth.result import ANONYMOUS, Authorized, ConnectionLimits
-from services.router.auth.user_counts import UserCounts
-from services.shared.config.options.authorization import UserUsage
+from natsfleet.router.auth.directory import Account, ConnectionType, ListenerKind, User, UserKind
+from natsfleet.router.auth.logins import Login, Logins
+from natsfleet.router.auth.result import ANONYMOUS, Authorized, ConnectionLimits
+from natsfleet.router.auth.user_counts import UserCounts
+from natsfleet.shared.config.options.authorization import UserUsage
 
 LIMITED = Authorized(
     account=Account(name="A"),

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.connections.info import NONCE_ENTROPY_BYTES, encode_nonce
+from natsfleet.router.connections.info import NONCE_ENTROPY_BYTES, encode_nonce
 
 
 @given(st.binary(min_size=NONCE_ENTROPY_BYTES, max_size=NONCE_ENTROPY_BYTES))

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from services.router.auth.opening_accounts import OpeningAccounts, list_waiting_accounts
-from services.shared.process.control import OPENING_TIMEOUT_S
+from natsfleet.router.auth.opening_accounts import OpeningAccounts, list_waiting_accounts
+from natsfleet.shared.process.control import OPENING_TIMEOUT_S
 from tests.kit.config_files import options
 
 OPTIONS = options("""

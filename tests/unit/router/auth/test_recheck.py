@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from services.router.auth.authenticate import authenticate
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, compile_directory
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import AuthContext, Authorized, CheckPassword
-from services.shared.config.options.accounts import AccountLimits, AccountOptions
-from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.identity.permissions import Permissions, SubjectPermission
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, compile_directory
+from natsfleet.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
+from natsfleet.router.auth.result import AuthContext, Authorized, CheckPassword
+from natsfleet.shared.config.options.accounts import AccountLimits, AccountOptions
+from natsfleet.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.permissions import Permissions, SubjectPermission
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 HASH = "$2a$04$vFxE8hTXyvBZQyNcbSZrXelhVaDh6c.qsEe0KVBvjDq4mn2m9hJcO"
 NKEY = "UAB2CB576PHBBPQ5ODORRZ2LYCMWPZGWGCN2KDK7DXOIMZASKUY3RLKK"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.auth.result import client_label, min_limit
+from natsfleet.router.auth.result import client_label, min_limit
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from services.router.auth.jwt_validation import SECOND_NS, window_end_ns
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.user_limits import TimeRange, UserLimits, parse_user_limits
+from natsfleet.router.auth.jwt_validation import SECOND_NS, window_end_ns
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.user_limits import TimeRange, UserLimits, parse_user_limits
 
 HOUR_S = 3600
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.router.auth.user_counts import CHANGES_PER_UPDATE_MAX, SILENT_TICKS_MAX, Opened, UserCounts
+from natsfleet.router.auth.user_counts import CHANGES_PER_UPDATE_MAX, SILENT_TICKS_MAX, Opened, UserCounts
 
 USER = b"user"
 

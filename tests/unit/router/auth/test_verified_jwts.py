@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from services.router.auth.jwt_validation import VerifiedJwts
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import verify_jwt
+from natsfleet.router.auth.jwt_validation import VerifiedJwts
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import verify_jwt
 from tests.kit.call_counts import count_calls
 from tests.kit.jwts import Issuer, account_jwt, user_jwt
 

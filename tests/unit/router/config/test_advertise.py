@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.config.advertise import advertised_address, connect_urls, local_urls, split_host_port
+from natsfleet.router.config.advertise import advertised_address, connect_urls, local_urls, split_host_port
 
 INTERFACES = ("127.0.0.1", "10.0.0.7", "169.254.1.1", "224.0.0.1", "::1", "fe80::1%eth0", "2001:db8::7", "nonsense")
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.connections.client_details import encode_client_info
-from services.router.connections.metadata import PendingClient
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind
+from natsfleet.router.connections.client_details import encode_client_info
+from natsfleet.router.connections.metadata import PendingClient
 
 
 def test_empty_fields_are_omitted() -> None:

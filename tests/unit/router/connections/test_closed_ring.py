@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from services.router.connections.history import SUBSCRIPTIONS_MAX, ClosedConnection, ClosedRing
-from services.shared.engine.events import FinalStats
-from services.shared.engine.views import SubscriptionView, Traffic
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.connections.history import SUBSCRIPTIONS_MAX, ClosedConnection, ClosedRing
+from natsfleet.shared.engine.events import FinalStats
+from natsfleet.shared.engine.views import SubscriptionView, Traffic
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 
 def closed(cid: int, *, subscriptions: int = 0) -> ClosedConnection:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from services.router.connections.info import InfoTemplate, ServerInfo, encode_string
+from natsfleet.router.connections.info import InfoTemplate, ServerInfo, encode_string
 
 PLAIN = ServerInfo(
     server_id="NC45",

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from services.router.connections.metadata import decode_metadata
+from natsfleet.router.connections.metadata import decode_metadata
 from tests.golden.stepped_router import SteppedRouter
 
 

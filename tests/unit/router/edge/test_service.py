@@ -12,14 +12,14 @@ import trio
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from services.router.edge.service import CHECK_INTERVAL_S, RESPONSE_TAG, EdgeService
-from services.shared.config.options.declarations import EdgeOptions, SiteStream, StreamDeclaration
-from services.shared.engine.events import Delivery
-from services.shared.engine.messages import Message
-from services.shared.system.enrolment import SiteRecord
-from services.shared.telemetry.log import Logger
-from services.shared.wire.edge import RECORDS_PREFIX
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.router.edge.service import CHECK_INTERVAL_S, RESPONSE_TAG, EdgeService
+from natsfleet.shared.config.options.declarations import EdgeOptions, SiteStream, StreamDeclaration
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.messages import Message
+from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.edge import RECORDS_PREFIX
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.eventually import pace
 
 EVENTS = StreamDeclaration(account="", name="EVENTS", is_bucket=False, fields=(), origin="")
@@ -49,7 +49,7 @@ class Hub:
         self.connections = _Connections({cid: SiteRecord(name=name) for cid, name in enumerate(sites, 1)})
         self.policy = SimpleNamespace(edge=EDGE)
         engine = Mock(publish=self._answer)
-        monkeypatch.setattr("services.router.edge.service.MqttEngine", lambda _: engine)
+        monkeypatch.setattr("natsfleet.router.edge.service.MqttEngine", lambda _: engine)
         core = Mock(log=Logger(lambda level, text, about: self.lines.append((level, text))))
         directory = SimpleNamespace(accounts={"$G": SimpleNamespace(name="$G", is_system=False)})
         leafnodes = Mock(enrolled=self.connections, policy=self.policy, directory=directory)

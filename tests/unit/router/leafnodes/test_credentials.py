@@ -6,15 +6,15 @@ import base64
 
 import pytest
 
-from services.router.leafnodes.credentials import (
+from natsfleet.router.leafnodes.credentials import (
     MalformedCredentialsError,
     Secret,
     build_credentials,
     parse_credentials,
 )
-from services.router.leafnodes.protocol import ConnectCredentials
-from services.shared.config.urls import parse_leaf_url
-from services.shared.identity.nkeys import KeyKind, generate, public_key, verify
+from natsfleet.router.leafnodes.protocol import ConnectCredentials
+from natsfleet.shared.config.urls import parse_leaf_url
+from natsfleet.shared.identity.nkeys import KeyKind, generate, public_key, verify
 
 SEED = generate(KeyKind.USER, entropy=bytes(range(32)))
 FILE = f"""-----BEGIN NATS USER JWT-----

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.leafnodes.http_handshake import (
+from natsfleet.router.leafnodes.http_handshake import (
     HEAD_BYTES_MAX,
     HttpError,
     HttpExchange,
@@ -14,8 +14,8 @@ from services.router.leafnodes.http_handshake import (
     upgrade_exchange,
     validate_upgrade,
 )
-from services.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeMachine, upgrade_rules
-from services.shared.config.options.listeners import WebsocketOptions
+from natsfleet.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeMachine, upgrade_rules
+from natsfleet.shared.config.options.listeners import WebsocketOptions
 
 # The example of RFC 6455, section 1.3.
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="

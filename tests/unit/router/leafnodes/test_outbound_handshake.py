@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.router.leafnodes.outbound_handshake import (
+from natsfleet.router.leafnodes.outbound_handshake import (
     SAME_CLUSTER,
     STALE,
     WRONG_PORT,
@@ -16,8 +16,8 @@ from services.router.leafnodes.outbound_handshake import (
     LeafStep,
     OutboundHandshake,
 )
-from services.router.leafnodes.protocol import HubInfo
-from services.shared.cluster.links.handshake import StartCompression, StartTls
+from natsfleet.router.leafnodes.protocol import HubInfo
+from natsfleet.shared.cluster.links.handshake import StartCompression, StartTls
 
 HUB = {"server_id": "NHUB", "client_id": 7, "nonce": "n", "info_on_connect": True, "leafnode_urls": ["h:1"]}
 BOUND = HUB | {"connect_info": True, "remote_account": "A"}

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.auth.directory import ListenerKind, compile_directory
-from services.router.leafnodes.policy import (
+from natsfleet.router.auth.directory import ListenerKind, compile_directory
+from natsfleet.router.leafnodes.policy import (
     JETSTREAM_SUBJECTS,
     LeafPolicy,
     build_leaf_permissions,
     compile_leaf_policy,
     with_denied,
 )
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.authorization import UserOptions
-from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
-from services.shared.config.options.node import Options
-from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.authorization import UserOptions
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
 
 
 def make_policy(leafnodes: LeafnodesOptions) -> LeafPolicy:

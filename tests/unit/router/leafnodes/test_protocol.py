@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.leafnodes.protocol import parse_hub_info, parse_leaf_connect
+from natsfleet.router.leafnodes.protocol import parse_hub_info, parse_leaf_connect
 
 
 @pytest.mark.parametrize(("surrogate", "replaced"), [(rb"\ud800", "\ufffd"), (b"\xed\xa0\x80", "\ufffd" * 3)])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from services.router.connections.counts import ConnectionCounts
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry, leaf_prefix
+from natsfleet.router.connections.counts import ConnectionCounts
+from natsfleet.router.leafnodes.registry import LeafPeer, LeafRegistry, leaf_prefix
 
 
 def peer(cid: int, **overrides: Any) -> LeafPeer:

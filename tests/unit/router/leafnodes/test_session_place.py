@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.router.leafnodes.session_place import SessionPlace
+from natsfleet.router.leafnodes.session_place import SessionPlace
 
 BARE = {"domain": "", "account_domains": {}, "own_domain": "", "has_jetstream": False, "may_extend": False}
 OWN = {"own_domain": "edge", "has_jetstream": True}

@@ -5,14 +5,14 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from services.router.leafnodes.registry import LeafPeer
-from services.router.leafnodes.site_status import REPEAT_S, encode_status, is_due, parse_status
-from services.router.leafnodes.sites import DEPARTED_BYTES_MAX, Sites
-from services.shared.problems.site_checks import check_sites
-from services.shared.problems.site_status import build_status
-from services.shared.system import reports
-from services.shared.system.reports import SiteBacklog, SiteProblem, SiteStatus, StreamName, UnsentMessages
-from services.shared.wire.untrusted_json import InvalidJsonError
+from natsfleet.router.leafnodes.registry import LeafPeer
+from natsfleet.router.leafnodes.site_status import REPEAT_S, encode_status, is_due, parse_status
+from natsfleet.router.leafnodes.sites import DEPARTED_BYTES_MAX, Sites
+from natsfleet.shared.problems.site_checks import check_sites
+from natsfleet.shared.problems.site_status import build_status
+from natsfleet.shared.system import reports
+from natsfleet.shared.system.reports import SiteBacklog, SiteProblem, SiteStatus, StreamName, UnsentMessages
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 from tests.unit.monitor.problems.test_checks import NOW_S, REPORT, ROUTER
 
 DAY_S = 86_400

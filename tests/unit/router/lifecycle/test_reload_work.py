@@ -10,18 +10,18 @@ from itertools import count
 import pytest
 import trio
 
-from services.router import startup
-from services.router.accounts import permissions
-from services.router.accounts.import_installer import ImportInstaller
-from services.router.auth import jwt_recheck
-from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.connections.metadata import PendingClient
-from services.router.lifecycle import reload
-from services.router.lifecycle.live_config import LiveConfig
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.process.batches import BATCH_SIZE
-from services.shared.process.steps import STEP_SIZE
-from services.shared.telemetry.log import Logger
+from natsfleet.router import startup
+from natsfleet.router.accounts import permissions
+from natsfleet.router.accounts.import_installer import ImportInstaller
+from natsfleet.router.auth import jwt_recheck
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind
+from natsfleet.router.connections.metadata import PendingClient
+from natsfleet.router.lifecycle import reload
+from natsfleet.router.lifecycle.live_config import LiveConfig
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.process.batches import BATCH_SIZE
+from natsfleet.shared.process.steps import STEP_SIZE
+from natsfleet.shared.telemetry.log import Logger
 from tests.kit.config_files import options
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
 from tests.kit.stepped_engine import SteppedEngine

@@ -13,10 +13,10 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.router.listeners import accept
-from services.router.listeners.accept import STARTS_MAX, WARNING_INTERVAL_S, WaitingConnections, accept_loop
-from services.shared.net import password_checks
-from services.shared.net.turns import LATE_S
+from natsfleet.router.listeners import accept
+from natsfleet.router.listeners.accept import STARTS_MAX, WARNING_INTERVAL_S, WaitingConnections, accept_loop
+from natsfleet.shared.net import password_checks
+from natsfleet.shared.net.turns import LATE_S
 
 
 class Port:

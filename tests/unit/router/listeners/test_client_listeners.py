@@ -14,14 +14,14 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from services.router.listeners.signed_logins import SignedLogins
-from services.router.server import Router
-from services.router.startup import ENTROPY_BYTES, build_core
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.process.control import create_logger
-from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity, RolePlan
+from natsfleet.router.listeners.signed_logins import SignedLogins
+from natsfleet.router.server import Router
+from natsfleet.router.startup import ENTROPY_BYTES, build_core
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
+from natsfleet.shared.process.control import create_logger
+from natsfleet.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity, RolePlan
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually
 from tests.kit.tls_peer import TlsPeer

@@ -12,16 +12,16 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.router.listeners.config import compile_leafnode_tls
-from services.router.listeners.tls_handshake import HandshakeResult, TlsEstablished, TlsListenerConfig, negotiate_tls
-from services.router.listeners.tls_mode import TLS_FIRST
-from services.shared.cluster.links import handshake_io
-from services.shared.cluster.links.handshake import CheckPassword
-from services.shared.cluster.links.tls import LinkTls
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.net.handshake_batches import HandshakeBatches
-from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import build_tls_server, no_checks
+from natsfleet.router.listeners.config import compile_leafnode_tls
+from natsfleet.router.listeners.tls_handshake import HandshakeResult, TlsEstablished, TlsListenerConfig, negotiate_tls
+from natsfleet.router.listeners.tls_mode import TLS_FIRST
+from natsfleet.shared.cluster.links import handshake_io
+from natsfleet.shared.cluster.links.handshake import CheckPassword
+from natsfleet.shared.cluster.links.tls import LinkTls
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
+from natsfleet.shared.net.handshake_batches import HandshakeBatches
+from natsfleet.shared.net.layered_stream import LayeredStream
+from natsfleet.shared.net.tls import build_tls_server, no_checks
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.tls_peer import TlsPeer
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.listeners.proxy_protocol import (
+from natsfleet.router.listeners.proxy_protocol import (
     LINE_BYTES_MAX,
     Incomplete,
     ProxyHeader,

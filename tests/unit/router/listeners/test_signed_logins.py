@@ -10,10 +10,10 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.router.auth.connect_options import ConnectOptions
-from services.router.listeners.signed_logins import LOGINS_MAX, SignedLogins
-from services.shared.net.turns import LATE_S
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.listeners.signed_logins import LOGINS_MAX, SignedLogins
+from natsfleet.shared.net.turns import LATE_S
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 BURST = 4 * LOGINS_MAX
 

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from services.router.listeners.tls_handshake import (
+from natsfleet.router.listeners.tls_handshake import (
     HandshakeFailed,
     HandshakeResult,
     Plaintext,
@@ -18,12 +18,12 @@ from services.router.listeners.tls_handshake import (
     TlsListenerConfig,
     negotiate_tls,
 )
-from services.router.listeners.tls_mode import TLS_FIRST, TlsMode
-from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.engine.native import TlsServer
-from services.shared.net.tls import SecureStream, build_tls_server
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.listeners.tls_mode import TLS_FIRST, TlsMode
+from natsfleet.router.listeners.tls_rate_limit import HandshakeRateLimiter
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
+from natsfleet.shared.engine.native import TlsServer
+from natsfleet.shared.net.tls import SecureStream, build_tls_server
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.tls_peer import TlsPeer
 

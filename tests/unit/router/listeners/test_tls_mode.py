@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from services.router.listeners.tls_mode import TLS_FIRST, Progress, Step, TlsMode, next_step, tls_mode
-from services.shared.config.options.tls import TlsOptions
+from natsfleet.router.listeners.tls_mode import TLS_FIRST, Progress, Step, TlsMode, next_step, tls_mode
+from natsfleet.shared.config.options.tls import TlsOptions
 
 HELLO = b"\x16\x03\x01"
 

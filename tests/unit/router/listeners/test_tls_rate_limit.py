@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
+from natsfleet.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
 
 
 def test_limit_holds_within_a_window() -> None:

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import ocsp
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from services.router.ocsp.responses import ChainLink, OcspError
+from natsfleet.router.ocsp.responses import ChainLink, OcspError
 from tests.kit.ocsp_responder import Answer, build_response
 from tests.kit.pki import CA, Issued, issue
 

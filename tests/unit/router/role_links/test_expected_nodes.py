@@ -1,6 +1,6 @@
 """The expected JetStream cluster size, derived from the routes."""
 
-from services.router.role_links.jetstream_link import expected_nodes
+from natsfleet.router.role_links.jetstream_link import expected_nodes
 
 URLS = ["nats://a:1", "nats://b:1", "nats://c:1", "nats://b.alias:1"]
 REACHED = {"nats://a:1": "", "nats://b:1": "B", "nats://b.alias:1": "B"}

@@ -8,18 +8,18 @@ import socket
 import pytest
 import trio
 
-from services.router.server import Router
-from services.router.startup import ENTROPY_BYTES, build_core
-from services.shared.process.control import create_logger
-from services.shared.process.node_identity import make_identity
-from services.shared.process.role_plan import NATS_LISTENER, RolePlan
+from natsfleet.router.server import Router
+from natsfleet.router.startup import ENTROPY_BYTES, build_core
+from natsfleet.shared.process.control import create_logger
+from natsfleet.shared.process.node_identity import make_identity
+from natsfleet.shared.process.role_plan import NATS_LISTENER, RolePlan
 from tests.kit.auth_callout import SERVICE_LOGIN, VIOLATION, CalloutService, callout_config
 from tests.kit.config_files import options
 from tests.kit.raw_client import RawClient
 
 
 async def test_pending_logins_are_limited(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr("services.router.system.callout_requests.PENDING_MAX", 2)
+    monkeypatch.setattr("natsfleet.router.system.callout_requests.PENDING_MAX", 2)
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     port = listener.getsockname()[1]

@@ -8,17 +8,17 @@ from typing import Any
 
 from msgspec import Struct
 
-from services.router.connections.history import ClosedConnection
-from services.router.system.client import SystemClient
-from services.router.system.events import EventSource, SystemEvents
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery
-from services.shared.engine.handover import Admission
-from services.shared.engine.handover import ConnectOptions as ProtocolOptions
-from services.shared.system.heartbeat import ACCOUNT_INTERVAL_NS
-from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.system.client import SystemClient
+from natsfleet.router.system.events import EventSource, SystemEvents
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.events import Delivery
+from natsfleet.shared.engine.handover import Admission
+from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
+from natsfleet.shared.system.heartbeat import ACCOUNT_INTERVAL_NS
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.kit.stepped_engine import SteppedEngine
 
 SYSTEM, APP = 0, 1

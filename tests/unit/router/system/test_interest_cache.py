@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from services.router.system.events import InterestCache
-from services.shared.config.options.node import Options
-from services.shared.engine.limits import engine_limits
+from natsfleet.router.system.events import InterestCache
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.limits import engine_limits
 from tests.unit.router.system.test_events import SYSTEM, Router
 
 

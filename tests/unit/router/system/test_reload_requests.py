@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.system.requests import WAITING_MAX, ReloadRequests
-from services.shared.system.requests import EndpointError, Requester
+from natsfleet.router.system.requests import WAITING_MAX, ReloadRequests
+from natsfleet.shared.system.requests import EndpointError, Requester
 
 
 def test_outcome_is_matched_to_requester() -> None:

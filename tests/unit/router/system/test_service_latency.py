@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.router.system.service_latency import Measurement, encode_metric
+from natsfleet.router.system.service_latency import Measurement, encode_metric
 
 NOW_NS = 1_800_000_000_000_000_000
 

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from services.router.system.tracer import NO_REPORT, PENDING_MAX, REPORT_TIMEOUT_NS, Tracer
-from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.events import MessageTraced, TraceReported, TracingRole
+from natsfleet.router.system.tracer import NO_REPORT, PENDING_MAX, REPORT_TIMEOUT_NS, Tracer
+from natsfleet.shared.accounts.registry import AccountNumbers
+from natsfleet.shared.engine.events import MessageTraced, TraceReported, TracingRole
 
 REPORT = b'[{"type":"js","stream":"S"}]'
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials, cookie_credentials
-from services.shared.config.options.listeners import WebsocketOptions
+from natsfleet.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials, cookie_credentials
+from natsfleet.shared.config.options.listeners import WebsocketOptions
 
 OPTIONS = WebsocketOptions(jwt_cookie="j", user_cookie="u", pass_cookie="p", token_cookie="t")
 

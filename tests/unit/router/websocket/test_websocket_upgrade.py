@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.websocket.request import REQUEST_BYTES_MAX, REQUEST_LINE_BYTES_MAX
-from services.router.websocket.upgrade import (
+from natsfleet.router.websocket.request import REQUEST_BYTES_MAX, REQUEST_LINE_BYTES_MAX
+from natsfleet.router.websocket.upgrade import (
     NeedMore,
     UpgradeAccepted,
     UpgradeKind,
@@ -19,7 +19,7 @@ from services.router.websocket.upgrade import (
     accept_value,
     upgrade_rules,
 )
-from services.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
 
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="
 FIELDS = {

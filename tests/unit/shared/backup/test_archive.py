@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.backup.archive import END, encode_entry, read_entry
+from natsfleet.shared.backup.archive import END, encode_entry, read_entry
 
 
 @given(name=st.text(max_size=200), payload=st.binary(max_size=300), seq=st.integers(0, (1 << 64) - 1))

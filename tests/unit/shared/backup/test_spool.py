@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from services.shared.backup import spool
+from natsfleet.shared.backup import spool
 
 
 def test_spool_returns_what_was_written_and_has_no_plaintext_on_the_disk(tmp_path, monkeypatch):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.cluster.certificate_auth import CertificateAuth
-from services.shared.identity.certificates import PeerCertificate
-from services.shared.identity.distinguished_names import parse_name
+from natsfleet.shared.cluster.certificate_auth import CertificateAuth
+from natsfleet.shared.identity.certificates import PeerCertificate
+from natsfleet.shared.identity.distinguished_names import parse_name
 
 HOSTS = CertificateAuth(hosts=("n1.east.example", "10.0.0.1"))
 

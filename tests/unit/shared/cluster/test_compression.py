@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.cluster.compression import UnknownCompressionError, negotiate_mode, reported_mode
+from natsfleet.shared.cluster.compression import UnknownCompressionError, negotiate_mode, reported_mode
 
 S2_MODES = ("s2_auto", "s2_uncompressed", "s2_fast", "s2_better", "s2_best")
 

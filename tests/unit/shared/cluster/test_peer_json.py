@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.shared.cluster.gateways.protocol import parse_gateway_info
-from services.shared.cluster.routes.protocol import parse_info
+from natsfleet.shared.cluster.gateways.protocol import parse_gateway_info
+from natsfleet.shared.cluster.routes.protocol import parse_info
 
 
 @pytest.mark.parametrize("parse", [parse_info, parse_gateway_info])

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.copy_rules import keep_earlier_subjects
-from services.shared.config.declared_json import build_api_config
-from services.shared.config.errors import ConfigError
-from services.shared.config.mirror_rules import list_mirror_rights
-from services.shared.config.site_template import list_hub_streams
-from services.shared.wire.jetstream_values import SITE_BYTES_KEY, SITE_SUBJECTS_KEY
+from natsfleet.shared.config.copy_rules import keep_earlier_subjects
+from natsfleet.shared.config.declared_json import build_api_config
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.mirror_rules import list_mirror_rights
+from natsfleet.shared.config.site_template import list_hub_streams
+from natsfleet.shared.wire.jetstream_values import SITE_BYTES_KEY, SITE_SUBJECTS_KEY
 from tests.kit.config_files import load
 
 

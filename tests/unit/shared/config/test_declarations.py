@@ -10,17 +10,17 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config import options as options_package
-from services.shared.config import schema
-from services.shared.config.options import fields
-from services.shared.config.options.fields import Logged, Option, Reload, Restart, read_declarations
-from services.shared.config.options.leafnodes import LeafnodesOptions
-from services.shared.config.options.listeners import MqttOptions
-from services.shared.config.options.node import Options
-from services.shared.config.reload.changes import Changes
-from services.shared.config.reload.diff import ReloadRejected, diff_options
-from services.shared.config.schema.rules import Rule, derive_table, import_parser
-from services.shared.identity.permissions import Permissions
+from natsfleet.shared.config import options as options_package
+from natsfleet.shared.config import schema
+from natsfleet.shared.config.options import fields
+from natsfleet.shared.config.options.fields import Logged, Option, Reload, Restart, read_declarations
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions
+from natsfleet.shared.config.options.listeners import MqttOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.reload.changes import Changes
+from natsfleet.shared.config.reload.diff import ReloadRejected, diff_options
+from natsfleet.shared.config.schema.rules import Rule, derive_table, import_parser
+from natsfleet.shared.identity.permissions import Permissions
 
 VALUES = {
     *("AccountClaims", "AccountTrace", "Activation", "ClaimCondition", "CompressionOptions", "DeclaredField"),

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
 from tests.kit.config_files import FILE, make_file_reader
 
 LATER = "fleet { monitor_hub: true }"

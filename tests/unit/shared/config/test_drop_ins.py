@@ -4,10 +4,10 @@ from functools import partial
 
 import pytest
 
-from services.shared.config.drop_ins import list_drop_ins
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
+from natsfleet.shared.config.drop_ins import list_drop_ins
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
 from tests.kit.config_files import make_file_reader
 
 SHIPPED = """

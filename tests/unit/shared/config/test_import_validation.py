@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.import_cycles import CHAIN_MAX, intersection
-from services.shared.config.import_validation import ExportIndex, find_import_export_errors
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
-from services.shared.subjects.tokens import matches, overlap
-from services.shared.subjects.transform import find_import_error, local_filter, number_wildcards
+from natsfleet.shared.config.import_cycles import CHAIN_MAX, intersection
+from natsfleet.shared.config.import_validation import ExportIndex, find_import_export_errors
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
+from natsfleet.shared.subjects.tokens import matches, overlap
+from natsfleet.shared.subjects.transform import find_import_error, local_filter, number_wildcards
 
 
 def test_narrowest_export_wins() -> None:

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.summary import authenticates_clients
-from services.shared.config.validation import validate_options
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.summary import authenticates_clients
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import options
 from tests.kit.jwts import Issuer, operator_config
 

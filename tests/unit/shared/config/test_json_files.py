@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import reload_options
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import reload_options
 from tests.kit.config_files import FILE, load, make_file_reader, options
 
 PASSWORD = 'pä/ß😀<>&"\\\b\f\t'

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.urls import LeafUrl, parse_leaf_url
+from natsfleet.shared.config.urls import LeafUrl, parse_leaf_url
 
 
 @pytest.mark.parametrize(

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import FileError, ValidationError
-from services.shared.config.flags.apply import KEPT_ON_RELOAD, flags_for_reload
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options, reload_options
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsCertificate
+from natsfleet.shared.config.errors import FileError, ValidationError
+from natsfleet.shared.config.flags.apply import KEPT_ON_RELOAD, flags_for_reload
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options, reload_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsCertificate
 from tests.kit.config_files import FILE, load, make_file_reader
 from tests.kit.config_tables import tls_files
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.config.errors import ConfigError
+from natsfleet.shared.config.errors import ConfigError
 from tests.kit.config_files import options
 from tests.kit.jwts import Issuer
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
-from services.shared.config.validation import validate_options
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import FILE, load, options
 from tests.kit.config_tables import tls_files
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options
-from services.shared.config.options.node import Options
-from services.shared.config.settings_policy import check_settings
-from services.shared.wire.site_settings import Offer, SettingsText, SiteSettings
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.settings_policy import check_settings
+from natsfleet.shared.wire.site_settings import Offer, SettingsText, SiteSettings
 
 OWN = """
 max_payload: 1000, max_connections: 7

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import ConfigError
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import load_options, reload_options
-from services.shared.config.options.node import Options
-from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
-from services.shared.config.validation import validate_options
+from natsfleet.shared.config.errors import ConfigError
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.load import load_options, reload_options
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import check_syntax, make_file_reader
 from tests.kit.config_tables import FILE, TABLES, ReloadRow, Row, reload_rows, rows, tls_files
 

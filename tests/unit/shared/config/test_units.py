@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.units import DurationError, format_float, parse_duration_ns
-from services.shared.wire.times import format_go_duration
+from natsfleet.shared.config.units import DurationError, format_float, parse_duration_ns
+from natsfleet.shared.wire.times import format_go_duration
 
 SECOND = 1_000_000_000
 

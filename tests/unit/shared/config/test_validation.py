@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.validation import validate_options
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import load
 from tests.kit.config_tables import tls_files
 

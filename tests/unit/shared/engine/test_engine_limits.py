@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.options.node import FleetOptions, Options
-from services.shared.engine.limits import engine_limits, io_pool_size
+from natsfleet.shared.config.options.node import FleetOptions, Options
+from natsfleet.shared.engine.limits import engine_limits, io_pool_size
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.config.options.node import Options
-from services.shared.engine.handover import ListenerConfig
-from services.shared.engine.limits import engine_limits
-from services.shared.engine.native import ForwardingEngine
-from services.shared.role_link.info import link_handover
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.handover import ListenerConfig
+from natsfleet.shared.engine.limits import engine_limits
+from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.role_link.info import link_handover
 
 
 def test_epoll_registration_error_is_raised(tmp_path: Path) -> None:

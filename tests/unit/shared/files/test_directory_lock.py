@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
+from natsfleet.shared.files.directory_lock import DirectoryLockedError, lock_directory
 
 
 def test_lock_is_held_until_closed(tmp_path: Path) -> None:

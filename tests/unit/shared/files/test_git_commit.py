@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from services.shared.files.git_commit import read_git_commit
+from natsfleet.shared.files.git_commit import read_git_commit
 
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
 

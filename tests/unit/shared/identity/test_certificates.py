@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID as Oid
 
-from services.router.ocsp.responses import describe, must_staple
-from services.shared.identity.certificates import PeerCertificate, parse_certificate
-from services.shared.identity.distinguished_names import parse_name
-from services.shared.identity.errors import CertificateError
+from natsfleet.router.ocsp.responses import describe, must_staple
+from natsfleet.shared.identity.certificates import PeerCertificate, parse_certificate
+from natsfleet.shared.identity.distinguished_names import parse_name
+from natsfleet.shared.identity.errors import CertificateError
 from tests.kit.pki import LOOPBACK, in_latin_1, issue
 from tests.kit.servers import REPOSITORY
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.identity.distinguished_names import parse_name, same_relative_names
-from services.shared.identity.errors import NameSyntaxError
+from natsfleet.shared.identity.distinguished_names import parse_name, same_relative_names
+from natsfleet.shared.identity.errors import NameSyntaxError
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,11 @@ from typing import Any
 import jwt as pyjwt
 import pytest
 
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_signatures import issue_jwt
-from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
-from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
-from services.shared.identity.user_limits import TimeRange, UserLimits, has_user_limits, parse_user_limits
+from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_signatures import issue_jwt
+from natsfleet.shared.identity.jwt_validation import extract_jwt, verify_jwt
+from natsfleet.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
+from natsfleet.shared.identity.user_limits import TimeRange, UserLimits, has_user_limits, parse_user_limits
 from tests.kit.jwts import Issuer, account_jwt, operator_jwt, user_jwt
 from tests.kit.user_keys import encode_base64url
 

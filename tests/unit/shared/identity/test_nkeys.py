@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.identity import nkeys
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind
+from natsfleet.shared.identity import nkeys
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import KeyKind
 
 RAW = bytes(range(32))
 VECTORS = {

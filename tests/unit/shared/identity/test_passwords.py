@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.identity.passwords import is_bcrypt, matches_bcrypt, matches_plain
+from natsfleet.shared.identity.passwords import is_bcrypt, matches_bcrypt, matches_plain
 
 HASH = bcrypt.hashpw(b"secret", bcrypt.gensalt(4)).decode()
 

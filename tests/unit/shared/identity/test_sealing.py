@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind, PublicKey, encode_public
-from services.shared.identity.sealing import NONCE_BYTES, Sealer
+from natsfleet.shared.identity.errors import NkeyError
+from natsfleet.shared.identity.nkeys import KeyKind, PublicKey, encode_public
+from natsfleet.shared.identity.sealing import NONCE_BYTES, Sealer
 from tests.kit.auth_callout import CurveKey
 
 OWN, PEER = CurveKey(), CurveKey()

@@ -1,6 +1,6 @@
 """Listing of network interface addresses."""
 
-from services.shared.linux.interfaces import local_hosts
+from natsfleet.shared.linux.interfaces import local_hosts
 
 
 def test_loopback_is_first() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.linux.process import cpu_limit, memory_bytes
+from natsfleet.shared.linux.process import cpu_limit, memory_bytes
 
 
 @pytest.mark.parametrize(

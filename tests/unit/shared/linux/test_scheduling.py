@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from services.shared.linux.process import schedule_batch, schedule_low_latency
+from natsfleet.shared.linux.process import schedule_batch, schedule_low_latency
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 PROGRAM = """
 import sys
-from services.shared.linux.process import read_arguments, set_arguments, set_process_name
+from natsfleet.shared.linux.process import read_arguments, set_arguments, set_process_name
 set_process_name("nats-server-with-a-long-name")
 set_arguments(["short", "secret free"])
 print(open("/proc/self/comm").read().strip())

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.shared.net.handshake_batches import BACKLOG_MAX, BATCH_MAX, THREAD_BATCH_MIN, HandshakeBatches
+from natsfleet.shared.net.handshake_batches import BACKLOG_MAX, BATCH_MAX, THREAD_BATCH_MIN, HandshakeBatches
 
 
 @pytest.mark.parametrize(("count", "in_place"), [(THREAD_BATCH_MIN - 1, True), (THREAD_BATCH_MIN, False)])

@@ -10,9 +10,9 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.shared.linux.sockets import input_age_s
-from services.shared.net import handshake_socket
-from services.shared.net.handshake_socket import EXCUSED_WAITS_MAX, HandshakeSocket
+from natsfleet.shared.linux.sockets import input_age_s
+from natsfleet.shared.net import handshake_socket
+from natsfleet.shared.net.handshake_socket import EXCUSED_WAITS_MAX, HandshakeSocket
 from tests.kit.eventually import eventually
 
 

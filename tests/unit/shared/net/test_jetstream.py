@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from services.router.jetstream.client import JetStreamClient, RejectedError, StoreError
-from services.shared.client.client import RequestError
-from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, JetStream
-from services.shared.net.jetstream import PubAck
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.router.jetstream.client import JetStreamClient, RejectedError, StoreError
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.net.jetstream import PubAck
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 INFO = {"config": {"name": "S", "unknown": 1}, "state": {"last_seq": 7}}
 
@@ -110,5 +110,5 @@ async def test_tools_tell_a_rejection_from_an_unknown_outcome():
 
 
 def test_client_imports_no_event_loop():
-    program = "import sys, services.shared.net.jetstream; print({'anyio', 'asyncio', 'trio'} & set(sys.modules))"
+    program = "import sys, natsfleet.shared.net.jetstream; print({'anyio', 'asyncio', 'trio'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"

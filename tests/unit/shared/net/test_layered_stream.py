@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.engine.native import TlsSession
-from services.shared.net.layered_stream import LayeredStream, LayerError
-from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
+from natsfleet.shared.engine.native import TlsSession
+from natsfleet.shared.net.layered_stream import LayeredStream, LayerError
+from natsfleet.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.s2 import StreamReader, encode_uncompressed
 

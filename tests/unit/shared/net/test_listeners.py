@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from services.shared.net.listeners import Listener, ListenError, join_host_port, open_listener
+from natsfleet.shared.net.listeners import Listener, ListenError, join_host_port, open_listener
 
 
 def listen_on(host: str, port: int = -1) -> Listener:

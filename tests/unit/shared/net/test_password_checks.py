@@ -9,9 +9,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.shared.net import password_checks
-from services.shared.net.password_checks import PasswordChecks
-from services.shared.net.turns import LATE_S
+from natsfleet.shared.net import password_checks
+from natsfleet.shared.net.password_checks import PasswordChecks
+from natsfleet.shared.net.turns import LATE_S
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.shared.net.replies import PendingRequests, collect
+from natsfleet.shared.net.replies import PendingRequests, collect
 
 
 async def deliver_to_waiting_task(pending, key, *replies):

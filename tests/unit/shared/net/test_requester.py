@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from services.shared.net.requester import Requester
+from natsfleet.shared.net.requester import Requester
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])

@@ -11,9 +11,9 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.engine.native import NotTlsError, TlsError, TlsSession, spki_sha256
-from services.shared.net.tls import SecureStream, TlsHandshakeError, build_tls_server, tls_handshake
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsOptions
+from natsfleet.shared.engine.native import NotTlsError, TlsError, TlsSession, spki_sha256
+from natsfleet.shared.net.tls import SecureStream, TlsHandshakeError, build_tls_server, tls_handshake
 from tests.kit.certificates import Certificate, CertificateAuthority
 from tests.kit.tls_peer import TlsPeer
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.shared.net.turns import LATE_S, OVERDUE_S, SHARED_TURN, LoginQueue, Turns
+from natsfleet.shared.net.turns import LATE_S, OVERDUE_S, SHARED_TURN, LoginQueue, Turns
 
 
 def serve(queue: LoginQueue[str], *, now: float) -> list[str]:

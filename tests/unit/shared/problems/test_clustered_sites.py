@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from services.shared.problems.clustered_sites import combine_members
-from services.shared.system.reports import EdgeSite, SiteBacklog, SiteProblem, SiteStatus
+from natsfleet.shared.problems.clustered_sites import combine_members
+from natsfleet.shared.system.reports import EdgeSite, SiteBacklog, SiteProblem, SiteStatus
 
 
 def report(member: str, *, since_s: float, reported_s: float, unsent: int, free_bytes: int) -> EdgeSite:

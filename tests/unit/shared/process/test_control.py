@@ -12,8 +12,8 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.options.node import Options
-from services.shared.process.control import (
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import (
     LOG_PENDING_BYTES_MAX,
     ChannelClosedError,
     ControlChannel,
@@ -25,8 +25,8 @@ from services.shared.process.control import (
     ToRole,
     ToSupervisor,
 )
-from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import Identity
+from natsfleet.shared.process.control_task import SupervisorCommand, run_control
+from natsfleet.shared.process.role_plan import Identity
 
 
 def channels() -> tuple[ControlChannel, ControlChannel]:

@@ -7,7 +7,7 @@ import sys
 
 PROGRAM = """
 import atexit
-from services.shared.process.spawn import exit_immediately
+from natsfleet.shared.process.spawn import exit_immediately
 atexit.register(print, "registered")
 print("printed")
 exit_immediately({code})

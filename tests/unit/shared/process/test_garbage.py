@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 
-from services.shared.process import garbage
+from natsfleet.shared.process import garbage
 
 
 def test_resume_freezes_existing_objects() -> None:

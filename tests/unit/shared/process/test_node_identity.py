@@ -1,7 +1,7 @@
 """Node identity generation."""
 
-from services.shared.identity.nkeys import KeyKind, decode_public, public_key
-from services.shared.process.node_identity import make_identity
+from natsfleet.shared.identity.nkeys import KeyKind, decode_public, public_key
+from natsfleet.shared.process.node_identity import make_identity
 
 
 def test_key_kinds() -> None:

@@ -6,11 +6,11 @@ import socket
 import pytest
 from msgspec.structs import replace
 
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.process.control import ChannelClosedError, ControlChannel, Stop
-from services.shared.process.plan_transfer import receive_plan, send_plan
-from services.shared.process.role_plan import Identity, RolePlan
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.control import ChannelClosedError, ControlChannel, Stop
+from natsfleet.shared.process.plan_transfer import receive_plan, send_plan
+from natsfleet.shared.process.role_plan import Identity, RolePlan
 
 PLAN = RolePlan(
     role="router",

@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from services.shared.process.readiness import (
+from natsfleet.shared.process.readiness import (
     ReadinessRecord,
     RunDir,
     create_temp_run_dir,

@@ -9,9 +9,9 @@ import trio
 import trio.testing
 from msgspec.structs import replace
 
-from services.shared.engine.long_steps import LongStep
-from services.shared.process.control import ControlChannel, LogLine
-from services.shared.process.stall_detector import (
+from natsfleet.shared.engine.long_steps import LongStep
+from natsfleet.shared.process.control import ControlChannel, LogLine
+from natsfleet.shared.process.stall_detector import (
     LOG_INTERVAL_NS,
     StallDetector,
     StepCount,
@@ -19,7 +19,7 @@ from services.shared.process.stall_detector import (
     count_step,
     describe_step,
 )
-from services.shared.telemetry.log import NOTHING, About, Logger
+from natsfleet.shared.telemetry.log import NOTHING, About, Logger
 from tests.kit.eventually import eventually
 
 MS = 1_000_000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.process.wall_clock import CORRECTION_NS, STEP_MEMORY_NS, WallClock
+from natsfleet.shared.process.wall_clock import CORRECTION_NS, STEP_MEMORY_NS, WallClock
 
 SECOND = 10**9
 YEAR = 365 * 86_400 * SECOND

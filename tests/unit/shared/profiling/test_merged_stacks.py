@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from services.shared.profiling.merged_stacks import format_threads, merge_samples
-from services.shared.profiling.profiler import memory_samples
+from natsfleet.shared.profiling.merged_stacks import format_threads, merge_samples
+from natsfleet.shared.profiling.profiler import memory_samples
 
 LOCATIONS = [
     [("sha256", "", 0)],

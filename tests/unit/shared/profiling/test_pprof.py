@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gzip
 
-from services.shared.profiling.pprof import Profile, Sample, encode_pprof
+from natsfleet.shared.profiling.pprof import Profile, Sample, encode_pprof
 
 
 def fields(message: bytes) -> list[tuple[int, int | bytes]]:

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from services.shared.role_link.fd_passing import make_rendezvous, receive_links, send_link
+from natsfleet.shared.role_link.fd_passing import make_rendezvous, receive_links, send_link
 
 
 def test_passed_link_connects_both_sides() -> None:

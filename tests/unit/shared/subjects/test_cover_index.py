@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 
-from services.shared.subjects.cover_index import CoverIndex
-from services.shared.subjects.tokens import covers, has_wildcard, is_valid_subject
+from natsfleet.shared.subjects.cover_index import CoverIndex
+from natsfleet.shared.subjects.tokens import covers, has_wildcard, is_valid_subject
 
 
 def test_agrees_with_pairwise_comparison() -> None:

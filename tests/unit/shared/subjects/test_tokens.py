@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.subjects import tokens
+from natsfleet.shared.subjects import tokens
 from tests.kit.subject_tables import table_rows
 
 TOKEN = st.sampled_from(["a", "b", "ab", "*", ">"])

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.subjects.transform import find_mapping_error, find_transform_error
+from natsfleet.shared.subjects.transform import find_mapping_error, find_transform_error
 from tests.kit.subject_tables import table_rows
 
 

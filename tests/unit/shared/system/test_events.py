@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.system.events import (
+from natsfleet.shared.system.events import (
     Disconnection,
     EventClient,
     account_subjects,

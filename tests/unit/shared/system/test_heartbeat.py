@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.shared.system.heartbeat import ACCOUNT_INTERVAL_NS, SECOND_NS, AccountHeartbeats, Heartbeat
+from natsfleet.shared.system.heartbeat import ACCOUNT_INTERVAL_NS, SECOND_NS, AccountHeartbeats, Heartbeat
 
 
 def test_interval_doubles_up_to_ten_seconds() -> None:

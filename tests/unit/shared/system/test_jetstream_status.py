@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.system.jetstream_status import JetStreamSummary, NodeConfig, UsageStats, parse_jetstream_summary
-from services.shared.wire.json_text import encode_json
+from natsfleet.shared.system.jetstream_status import JetStreamSummary, NodeConfig, UsageStats, parse_jetstream_summary
+from natsfleet.shared.wire.json_text import encode_json
 
 
 @pytest.mark.parametrize("payload", [b"", b"[]", b'{"stats":1}', b'{"config":1}', b'{"config":{},"meta":[1]}'])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.system.known_servers import SERVER_TIMEOUT_NS, SERVERS_MAX, SWEEP_NS, KnownServers, parse_sender
+from natsfleet.shared.system.known_servers import SERVER_TIMEOUT_NS, SERVERS_MAX, SWEEP_NS, KnownServers, parse_sender
 
 
 def test_only_first_remote_heartbeat_is_new() -> None:

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from services.router.monitoring.pages.connz import ConnzOptions
-from services.shared.system.requests import OptionsError, RequestOptions, parse_request_options
-from services.shared.system.server_info import ServerInfo
+from natsfleet.router.monitoring.pages.connz import ConnzOptions
+from natsfleet.shared.system.requests import OptionsError, RequestOptions, parse_request_options
+from natsfleet.shared.system.server_info import ServerInfo
 
 
 def read(body: bytes) -> dict[str, Any]:

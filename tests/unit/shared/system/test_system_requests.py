@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from services.router.monitoring.connection_endpoints import CidOptions
-from services.router.monitoring.pages.connz import ConnzOptions
-from services.shared.config.options.node import Options
-from services.shared.process.role_plan import Identity
-from services.shared.system.requests import (
+from natsfleet.router.monitoring.connection_endpoints import CidOptions
+from natsfleet.router.monitoring.pages.connz import ConnzOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.system.requests import (
     ANONYMOUS,
     DONE,
     Endpoint,
@@ -24,7 +24,7 @@ from services.shared.system.requests import (
     SystemServices,
     encode_response,
 )
-from services.shared.system.server_info import server_info
+from natsfleet.shared.system.server_info import server_info
 
 
 @pytest.fixture

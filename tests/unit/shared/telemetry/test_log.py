@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.telemetry.log import (
+from natsfleet.shared.telemetry.log import (
     LINE_CHARS_MAX,
     TRACEBACK_INTERVAL_NS,
     Level,

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.telemetry.log import LineStyle
-from services.shared.telemetry.log_stream import PENDING_BYTES_MAX, LineFormatter, LogStream
+from natsfleet.shared.telemetry.log import LineStyle
+from natsfleet.shared.telemetry.log_stream import PENDING_BYTES_MAX, LineFormatter, LogStream
 
 FORMATTER = LineFormatter(LineStyle(pid=7, logtime=False), utc=True)
 

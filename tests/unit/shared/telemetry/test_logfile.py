@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from services.shared.telemetry.logfile import LogFile, backup_suffix, surplus_backups
+from natsfleet.shared.telemetry.logfile import LogFile, backup_suffix, surplus_backups
 
 FIELDS = (2026, 11, 24, 9, 2, 5, 0, 0, 0)
 

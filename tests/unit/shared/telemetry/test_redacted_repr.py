@@ -3,9 +3,9 @@
 import pytest
 from msgspec import Struct
 
-from services.shared.cluster.links.handshake import ServerConnect
-from services.shared.config.options.authorization import AuthorizationOptions
-from services.shared.telemetry.redaction import repr_without
+from natsfleet.shared.cluster.links.handshake import ServerConnect
+from natsfleet.shared.config.options.authorization import AuthorizationOptions
+from natsfleet.shared.telemetry.redaction import repr_without
 
 
 class Login(Struct):

@@ -3,7 +3,7 @@
 import tomllib
 from pathlib import Path
 
-from services.shared.telemetry.release import PRODUCT, PRODUCT_VERSION, VERSION_LINE
+from natsfleet.shared.telemetry.release import PRODUCT, PRODUCT_VERSION, VERSION_LINE
 
 PROJECT = Path(__file__).resolve().parents[4] / "pyproject.toml"
 

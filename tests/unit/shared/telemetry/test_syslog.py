@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.telemetry.syslog import SyslogTarget, SyslogUrlError, local_frame, parse_target, remote_frame
+from natsfleet.shared.telemetry.syslog import SyslogTarget, SyslogUrlError, local_frame, parse_target, remote_frame
 
 FIELDS = (2026, 11, 3, 9, 2, 5, 0, 0, 0)
 

@@ -1,6 +1,6 @@
 """Tokens and hashes of digits and letters."""
 
-from services.shared.wire.base62 import short_hash, to_base62
+from natsfleet.shared.wire.base62 import short_hash, to_base62
 
 
 def test_short_hash_matches_nats_server() -> None:

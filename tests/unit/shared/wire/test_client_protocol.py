@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.wire.client_protocol import Message, encode_publish, parse_message_line, split_line
+from natsfleet.shared.wire.client_protocol import Message, encode_publish, parse_message_line, split_line
 
 HEADERS = b"NATS/1.0\r\nA: b\r\n\r\n"
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.wire.lines import LineError, encode_headers, encode_operation, escape
+from natsfleet.shared.wire.lines import LineError, encode_headers, encode_operation, escape
 
 
 def test_lines_and_headers_are_encoded():

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.wire.origins import Origin, OriginPolicy, origin_policy, parse_origin
+from natsfleet.shared.wire.origins import Origin, OriginPolicy, origin_policy, parse_origin
 
 
 def check(policy: OriginPolicy, origin: str, *, host: str = "h", tls: bool = False) -> str | None:

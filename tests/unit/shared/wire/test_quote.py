@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.shared.wire.text_files import TextEncodingError, decode_text, decode_trimmed_lines
+from natsfleet.shared.wire.text_files import TextEncodingError, decode_text, decode_trimmed_lines
 
 TEXT = "name: café \r\nport: 1\n"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.wire.times import SECOND_NS, format_go_duration, format_uptime, json_seconds, rfc3339
+from natsfleet.shared.wire.times import SECOND_NS, format_go_duration, format_uptime, json_seconds, rfc3339
 
 DAY = 86_400
 
@@ -68,5 +68,5 @@ def test_whole_seconds_have_no_fraction() -> None:
 def test_times_within_one_second_share_the_formatting_of_their_date(monkeypatch):
     """Without that, a node creates and deletes consumers a sixth more slowly."""
     rfc3339(1_234_567_890 * SECOND_NS)
-    monkeypatch.delattr("services.shared.wire.times.datetime")
+    monkeypatch.delattr("natsfleet.shared.wire.times.datetime")
     assert rfc3339(1_234_567_890 * SECOND_NS + 5) == "2009-02-13T23:31:30.000000005Z"

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.wire.untrusted_json import DEPTH_MAX, InvalidJsonError, decode_json, parse_json
+from natsfleet.shared.wire.untrusted_json import DEPTH_MAX, InvalidJsonError, decode_json, parse_json
 
 both_decoders = pytest.mark.parametrize(
     "decode", [parse_json, partial(decode_json, kind=object)], ids=["untyped", "typed"]

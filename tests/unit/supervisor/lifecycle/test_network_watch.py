@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.supervisor.lifecycle.network_watch import NetworkWatch
+from natsfleet.supervisor.lifecycle.network_watch import NetworkWatch
 
 LOOPBACK = {"lo": ["127.0.0.1"], "tunl0": []}
 CONNECTED = LOOPBACK | {"eth0": ["10.0.0.2"]}

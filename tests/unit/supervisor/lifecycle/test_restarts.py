@@ -1,6 +1,6 @@
 """Tests for the role restart policy."""
 
-from services.supervisor.lifecycle.restarts import (
+from natsfleet.supervisor.lifecycle.restarts import (
     DELAY_NS_MAX,
     FAILED_STARTS_MAX,
     FIRST_DELAY_NS,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.supervisor.lifecycle.role_process import describe_exit
+from natsfleet.supervisor.lifecycle.role_process import describe_exit
 
 
 @pytest.mark.parametrize(

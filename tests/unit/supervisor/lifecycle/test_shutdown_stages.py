@@ -1,7 +1,7 @@
 """Tests for the shutdown order and grace periods of roles."""
 
-from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
-from services.supervisor.node.roles import RoleSpec
+from natsfleet.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
+from natsfleet.supervisor.node.roles import RoleSpec
 
 
 def make_shutdown(**stages: int) -> Shutdown:

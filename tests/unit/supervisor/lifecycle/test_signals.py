@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from services.supervisor.lifecycle.signals import (
+from natsfleet.supervisor.lifecycle.signals import (
     FORCE_STOP_AFTER_NS,
     HANDLED_SIGNALS,
     Phase,

@@ -1,15 +1,15 @@
 """Tests for the startup log lines."""
 
-from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.process.role_plan import Identity
-from services.shared.telemetry.release import PRODUCT_VERSION
-from services.supervisor.log.banner import has_plaintext_passwords, monitor_lines, ready_lines, startup_lines
-from services.supervisor.node.plan import plan_node
+from natsfleet.shared.config.options.accounts import AccountOptions
+from natsfleet.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.telemetry.release import PRODUCT_VERSION
+from natsfleet.supervisor.log.banner import has_plaintext_passwords, monitor_lines, ready_lines, startup_lines
+from natsfleet.supervisor.node.plan import plan_node
 
 IDENTITY = Identity(server_id="NID", server_name="n1", xkey="X")
 

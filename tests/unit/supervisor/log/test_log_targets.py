@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from services.shared.config.options.node import LogOptions
-from services.shared.telemetry.log_stream import LogTargetError
-from services.supervisor.log.syslog import PENDING_FRAMES_MAX, connect_syslog
-from services.supervisor.log.writer import LogWriter
+from natsfleet.shared.config.options.node import LogOptions
+from natsfleet.shared.telemetry.log_stream import LogTargetError
+from natsfleet.supervisor.log.syslog import PENDING_FRAMES_MAX, connect_syslog
+from natsfleet.supervisor.log.writer import LogWriter
 
 FRAME = re.compile(rb"^<5>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ \S+ nats-server\[7\]: Server is ready\n$")
 

@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import ConsoleOptions, FleetOptions, Options
-from services.shared.config.options.tls import TlsOptions
-from services.supervisor.node.plan import ListenerSpec, PlanError, options_for_up, plan_node
-from services.supervisor.node.roles import ROLES
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import ConsoleOptions, FleetOptions, Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.supervisor.node.plan import ListenerSpec, PlanError, options_for_up, plan_node
+from natsfleet.supervisor.node.roles import ROLES
 
 
 def names(options: Options) -> tuple[list[str], list[str]]:

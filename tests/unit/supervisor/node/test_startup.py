@@ -5,9 +5,9 @@ import socket
 
 import pytest
 
-from services.shared.net.listeners import ListenOptions
-from services.supervisor.node.plan import ListenerSpec
-from services.supervisor.node.startup import _open_listener
+from natsfleet.shared.net.listeners import ListenOptions
+from natsfleet.supervisor.node.plan import ListenerSpec
+from natsfleet.supervisor.node.startup import _open_listener
 
 
 @pytest.mark.parametrize("reuse_port", [False, True])

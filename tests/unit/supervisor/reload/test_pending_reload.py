@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.supervisor.reload.coordinator import RELOAD_TIMEOUT_NS, PendingReload
+from natsfleet.supervisor.reload.coordinator import RELOAD_TIMEOUT_NS, PendingReload
 
 
 def make_pending_reload(*roles: str) -> PendingReload:

@@ -1,9 +1,9 @@
 """The order of a backup's streams, and the chunks that it writes again."""
 
-from services.shared.backup.consumers import ConsumerState, SavedConsumer
-from services.shared.wire.jetstream_values import SequencePair
-from services.tools.backup.manifest import Chunk, StreamBackup
-from services.tools.backup.planning import SMALL_CHUNKS_MAX, find_rewrites, order_streams
+from natsfleet.shared.backup.consumers import ConsumerState, SavedConsumer
+from natsfleet.shared.wire.jetstream_values import SequencePair
+from natsfleet.tools.backup.manifest import Chunk, StreamBackup
+from natsfleet.tools.backup.planning import SMALL_CHUNKS_MAX, find_rewrites, order_streams
 
 
 def stream(name, *, account="A", letters_to=None, **config):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.jetstream_node.api.handlers.request import parse_requester_account
+from natsfleet.jetstream_node.api.handlers.request import parse_requester_account
 
 
 @pytest.mark.parametrize(

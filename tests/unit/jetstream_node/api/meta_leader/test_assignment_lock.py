@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
+from natsfleet.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
 
 CREATE, DELETE, EXCLUSIVE = Mode.CREATE, Mode.DELETE, Mode.EXCLUSIVE
 

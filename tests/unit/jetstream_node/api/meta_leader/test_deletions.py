@@ -4,17 +4,17 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.jetstream_node.api.meta_leader.account_purge import WAIT_S, AccountPurger
-from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX, Mode
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.signals import GroupSignals
-from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Account, Registry
-from services.shared.system.causes import find_error_cause
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.meta_leader.account_purge import WAIT_S, AccountPurger
+from natsfleet.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX, Mode
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.meta import entries
+from natsfleet.jetstream_node.meta.signals import GroupSignals
+from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Account, Registry
+from natsfleet.shared.system.causes import find_error_cause
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 COUNT = 3 * HOLDERS_MAX
 

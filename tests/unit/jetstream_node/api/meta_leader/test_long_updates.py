@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.rpc.peer_rpc import BUSY_TIMEOUT_S, PeerRpc
-from services.jetstream_node.schema.errors import ApiError
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from natsfleet.jetstream_node.rpc.peer_rpc import BUSY_TIMEOUT_S, PeerRpc
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 STREAM = SimpleNamespace(group=1, assignment=SimpleNamespace(restorer=0))
 

@@ -8,14 +8,14 @@ import trio
 from msgspec.structs import replace
 from trio.testing import wait_all_tasks_blocked
 
-from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
-from services.jetstream_node.api.meta_leader.assignments import Move
-from services.jetstream_node.api.meta_leader.moves import StreamMover
-from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Stream
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
+from natsfleet.jetstream_node.api.meta_leader.assignments import Move
+from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover
+from natsfleet.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 ONE = StreamConfig(name="S", num_replicas=1)
 THREE = replace(ONE, num_replicas=3)

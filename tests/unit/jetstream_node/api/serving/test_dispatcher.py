@@ -14,25 +14,25 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.serving.endpoint_table import list_api_filters
-from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
-from services.jetstream_node.resources import open_resources
-from services.jetstream_node.schema.config import StreamConfig
-from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.streams.staging import is_engine_config
-from services.jetstream_node.streams.validation import normalize_config
-from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.wiring import Api, Core, build_api, build_core
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
-from services.shared.config.options.node import Options
-from services.shared.engine.queries import Config
-from services.shared.process.role_plan import Identity
-from services.shared.subjects.tokens import overlap
-from services.shared.telemetry.log import Logger
-from services.shared.wire.go_json.decoding import from_json
+from natsfleet.jetstream_node.api.handlers.request import Request
+from natsfleet.jetstream_node.api.serving.endpoint_table import list_api_filters
+from natsfleet.jetstream_node.lifecycle import JetStreamNode, RoleExit
+from natsfleet.jetstream_node.resources import open_resources
+from natsfleet.jetstream_node.schema.config import StreamConfig
+from natsfleet.jetstream_node.streams.advisories import Advisory
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.jetstream_node.streams.staging import is_engine_config
+from natsfleet.jetstream_node.streams.validation import normalize_config
+from natsfleet.jetstream_node.transport.publisher import Publisher
+from natsfleet.jetstream_node.wiring import Api, Core, build_api, build_core
+from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.engine.queries import Config
+from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.subjects.tokens import overlap
+from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.go_json.decoding import from_json
 from tests.kit.eventually import eventually
 
 ALLOWED = AccountJetStream()

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher
-from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
-from services.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes
-from services.jetstream_node.streams.registry import Account
-from services.shared.engine.events import Delivery
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher
+from natsfleet.jetstream_node.api.serving.endpoint_table import ENDPOINTS
+from natsfleet.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes
+from natsfleet.jetstream_node.streams.registry import Account
+from natsfleet.shared.engine.events import Delivery
 
 
 def test_scope_is_the_consumer_if_there_is_one() -> None:

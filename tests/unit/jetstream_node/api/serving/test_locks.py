@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.jetstream_node.api.serving.locks import WHOLE_STREAM, StreamLock, StreamLocks
+from natsfleet.jetstream_node.api.serving.locks import WHOLE_STREAM, StreamLock, StreamLocks
 
 ORDERS, RETURNS = (1, "ORDERS"), (1, "RETURNS")
 

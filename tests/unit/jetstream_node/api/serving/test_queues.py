@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from services.jetstream_node.api.serving.queues import QUEUE_BYTES_MAX, RequestQueue
+from natsfleet.jetstream_node.api.serving.queues import QUEUE_BYTES_MAX, RequestQueue
 
 
 async def test_long_queue_does_not_delay_another() -> None:

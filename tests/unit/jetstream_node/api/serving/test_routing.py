@@ -7,15 +7,15 @@ import trio
 import trio.testing
 from msgspec.structs import replace
 
-from services.jetstream_node.api.serving import routing
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
-from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
-from services.jetstream_node.api.serving.routing import RequestRouter, Route
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.entries import decode_entry
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
-from services.jetstream_node.replicas.reconciler import Reconciler
-from services.shared.engine.operations import META
+from natsfleet.jetstream_node.api.serving import routing
+from natsfleet.jetstream_node.api.serving.dispatcher import ApiDispatcher
+from natsfleet.jetstream_node.api.serving.endpoint_table import ENDPOINTS
+from natsfleet.jetstream_node.api.serving.routing import RequestRouter, Route
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.meta.entries import decode_entry
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
+from natsfleet.jetstream_node.replicas.reconciler import Reconciler
+from natsfleet.shared.engine.operations import META
 
 LOCAL, PEER = 1, 2
 

@@ -6,12 +6,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from services.jetstream_node.api.serving.addressee import Addressee, Routing, parse_routing
-from services.jetstream_node.api.serving.terms import RequestTerms
-from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.worker_client import BEFORE_PROPOSAL
-from services.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.jetstream_node.api.serving.addressee import Addressee, Routing, parse_routing
+from natsfleet.jetstream_node.api.serving.terms import RequestTerms
+from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.storage.worker_client import BEFORE_PROPOSAL
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 LOCAL, PEER, GROUP = 1, 2, 7
 SENT_TO = Addressee(group=GROUP, term=4)

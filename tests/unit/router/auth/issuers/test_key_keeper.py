@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from services.router.auth.issuers.key_keeper import FETCH_INTERVAL_S, FETCHES_AT_ONCE, KeyKeeper
-from services.router.auth.issuers.keys import NO_KEYS, KeySetError, parse_key_set
+from natsfleet.router.auth.issuers.key_keeper import FETCH_INTERVAL_S, FETCHES_AT_ONCE, KeyKeeper
+from natsfleet.router.auth.issuers.keys import NO_KEYS, KeySetError, parse_key_set
 from tests.kit.eventually import pace
 from tests.kit.identity_provider import key_set, shared_key
 

@@ -12,16 +12,16 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.auth.authenticate import authenticate
-from services.router.auth.connect_options import ConnectOptions
-from services.router.auth.connect_trace import redact_connect
-from services.router.auth.directory import ConnectionType, ListenerKind, compile_directory
-from services.router.auth.issuers.keys import KeySetError, parse_key_set
-from services.router.auth.issuers.rules import encode_subject_token
-from services.router.auth.issuers.tokens import ALGORITHMS
-from services.router.auth.result import AuthContext, Authorized, AwaitKeys, Delegate, Rejected
-from services.shared.engine.rules import compile_permissions
-from services.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.router.auth.authenticate import authenticate
+from natsfleet.router.auth.connect_options import ConnectOptions
+from natsfleet.router.auth.connect_trace import redact_connect
+from natsfleet.router.auth.directory import ConnectionType, ListenerKind, compile_directory
+from natsfleet.router.auth.issuers.keys import KeySetError, parse_key_set
+from natsfleet.router.auth.issuers.rules import encode_subject_token
+from natsfleet.router.auth.issuers.tokens import ALGORITHMS
+from natsfleet.router.auth.result import AuthContext, Authorized, AwaitKeys, Delegate, Rejected
+from natsfleet.shared.engine.rules import compile_permissions
+from natsfleet.shared.subjects.tokens import is_valid_literal_subject
 from tests.kit.config_files import options
 from tests.kit.identity_provider import SigningKey, encode_part, encode_parts, key_set, shared_key, usual_claims
 from tests.kit.jwts import Issuer

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.monitoring.explain.permission import PermissionQuery, evaluate
-from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
+from natsfleet.router.monitoring.explain.permission import PermissionQuery, evaluate
+from natsfleet.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
 
 RULES = Permissions(
     publish=SubjectPermission(allow=("orders.>", "price.*"), deny=("orders.secret",)),

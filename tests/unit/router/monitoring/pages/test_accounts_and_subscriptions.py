@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.monitoring.pages.accountz import Accountz, account_detail
-from services.router.monitoring.pages.accstatz import accstatz
-from services.router.monitoring.pages.gatewayz import Gatewayz
-from services.router.monitoring.pages.leafz import Leafz
-from services.router.monitoring.pages.process import DisabledJsz
-from services.router.monitoring.pages.routez import Routez
-from services.router.monitoring.pages.subsz import subsz, sum_stats
-from services.shared.config.options.accounts import AccountOptions, MappingDestination, SubjectMapping
-from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
-from services.shared.engine.views import AccountView, SublistStats, SubscriptionView, Traffic
-from services.shared.process.steps import run_at_once
-from services.shared.system.healthz import HealthzOptions, build_healthz, check_listeners, check_options
-from services.shared.wire.times import rfc3339
+from natsfleet.router.monitoring.pages.accountz import Accountz, account_detail
+from natsfleet.router.monitoring.pages.accstatz import accstatz
+from natsfleet.router.monitoring.pages.gatewayz import Gatewayz
+from natsfleet.router.monitoring.pages.leafz import Leafz
+from natsfleet.router.monitoring.pages.process import DisabledJsz
+from natsfleet.router.monitoring.pages.routez import Routez
+from natsfleet.router.monitoring.pages.subsz import subsz, sum_stats
+from natsfleet.shared.config.options.accounts import AccountOptions, MappingDestination, SubjectMapping
+from natsfleet.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
+from natsfleet.shared.engine.views import AccountView, SublistStats, SubscriptionView, Traffic
+from natsfleet.shared.process.steps import run_at_once
+from natsfleet.shared.system.healthz import HealthzOptions, build_healthz, check_listeners, check_options
+from natsfleet.shared.wire.times import rfc3339
 from tests.kit.json_shape import differences
 from tests.kit.json_values import as_json, returning_json
 from tests.kit.recorded_pages import load_recorded_page

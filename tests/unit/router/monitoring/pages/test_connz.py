@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.router.connections.history import ClosedConnection
-from services.router.connections.metadata import client_from_accept, decode_metadata, pending_metadata
-from services.router.monitoring.pages.connz import (
+from natsfleet.router.connections.history import ClosedConnection
+from natsfleet.router.connections.metadata import client_from_accept, decode_metadata, pending_metadata
+from natsfleet.router.monitoring.pages.connz import (
     Clock,
     ConnzOptions,
     Page,
@@ -22,13 +22,13 @@ from services.router.monitoring.pages.connz import (
     unknown_account,
     validate_options,
 )
-from services.router.monitoring.pages.subsz import render_subscriptions
-from services.shared.engine.events import FinalStats
-from services.shared.engine.handover import AcceptInfo
-from services.shared.engine.views import ConnectionView, SubscriptionView, Traffic
-from services.shared.process.steps import run_at_once
-from services.shared.system.requests import EndpointError
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.router.monitoring.pages.subsz import render_subscriptions
+from natsfleet.shared.engine.events import FinalStats
+from natsfleet.shared.engine.handover import AcceptInfo
+from natsfleet.shared.engine.views import ConnectionView, SubscriptionView, Traffic
+from natsfleet.shared.process.steps import run_at_once
+from natsfleet.shared.system.requests import EndpointError
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.kit.json_shape import differences
 from tests.kit.json_values import returning_json
 from tests.kit.recorded_pages import load_recorded_page

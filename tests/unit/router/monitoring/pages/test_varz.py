@@ -6,13 +6,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.router.monitoring.pages.listeners import ActiveConfig
-from services.router.monitoring.pages.varz import ResourceUsage, statsz, varz
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.views import CountsByKind, Totals, Traffic
-from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from natsfleet.router.monitoring.pages.listeners import ActiveConfig
+from natsfleet.router.monitoring.pages.varz import ResourceUsage, statsz, varz
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.engine.views import CountsByKind, Totals, Traffic
+from natsfleet.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from tests.kit.json_shape import differences
 from tests.kit.json_values import returning_json
 from tests.kit.recorded_pages import load_recorded_page

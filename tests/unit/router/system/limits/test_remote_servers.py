@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from services.router.connections.counts import ZERO, Count, ReportedCounts
-from services.router.system.limits.remote_servers import COUNT_LIFETIME_NS, MISSED_PROBES_MAX, RemoteServers
-from services.shared.system.heartbeat import SECOND_NS
+from natsfleet.router.connections.counts import ZERO, Count, ReportedCounts
+from natsfleet.router.system.limits.remote_servers import COUNT_LIFETIME_NS, MISSED_PROBES_MAX, RemoteServers
+from natsfleet.shared.system.heartbeat import SECOND_NS
 
 
 def track(**snapshots: dict[str, Count]) -> tuple[RemoteServers, ReportedCounts[str]]:

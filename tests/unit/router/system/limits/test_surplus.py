@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from services.router.connections.counts import Count
-from services.router.system.limits.surplus import LEAFNODE_KIND, ConnectionPage, ListedConnection, select_surplus
+from natsfleet.router.connections.counts import Count
+from natsfleet.router.system.limits.surplus import LEAFNODE_KIND, ConnectionPage, ListedConnection, select_surplus
 
 
 def page(server_id: str, *clients: int, leafnodes: tuple[int, ...] = (), unlisted: int = 0) -> ConnectionPage:

@@ -6,13 +6,13 @@ import json
 
 import pytest
 
-from services.shared.cluster.gateways.handshake import Established, InboundHandshake, OutboundHandshake
-from services.shared.cluster.gateways.protocol import LocalGateway
-from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-from services.shared.cluster.links.handshake import CheckPassword, Credentials
-from services.shared.cluster.routes.handshake import Failed
-from services.shared.cluster.routes.protocol import LINE_BYTES_MAX
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.gateways.handshake import Established, InboundHandshake, OutboundHandshake
+from natsfleet.shared.cluster.gateways.protocol import LocalGateway
+from natsfleet.shared.cluster.gateways.remote_clusters import RemoteClusters
+from natsfleet.shared.cluster.links.handshake import CheckPassword, Credentials
+from natsfleet.shared.cluster.routes.handshake import Failed
+from natsfleet.shared.cluster.routes.protocol import LINE_BYTES_MAX
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 CLUSTERS = RemoteClusters(
     LocalGateway(

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.shared.cluster.gateways.protocol import GatewayInfo, LocalGateway
-from services.shared.cluster.gateways.remote_clusters import (
+from natsfleet.shared.cluster.gateways.protocol import GatewayInfo, LocalGateway
+from natsfleet.shared.cluster.gateways.remote_clusters import (
     CLUSTERS_MAX,
     Action,
     ClusterPeer,
@@ -19,9 +19,9 @@ from services.shared.cluster.gateways.remote_clusters import (
     Solicit,
     SwitchInterestMode,
 )
-from services.shared.cluster.links.handshake import ServerConnect
-from services.shared.cluster.reply_hashes import gateway_reply_prefix
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.links.handshake import ServerConnect
+from natsfleet.shared.cluster.reply_hashes import gateway_reply_prefix
+from natsfleet.shared.wire.close_reasons import CloseReason
 
 LOCAL = LocalGateway(
     server_id="AID",

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from services.shared.cluster.links import dial as module
-from services.shared.cluster.links.dial import LinkError, dial
+from natsfleet.shared.cluster.links import dial as module
+from natsfleet.shared.cluster.links.dial import LinkError, dial
 from tests.kit.ports import free_ports
 
 IPS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]

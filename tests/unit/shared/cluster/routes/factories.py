@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from services.shared.cluster.routes.local_server import LocalServer
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
-from services.shared.cluster.routes.protocol import RouteInfo, parse_info
+from natsfleet.shared.cluster.routes.local_server import LocalServer
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
+from natsfleet.shared.cluster.routes.protocol import RouteInfo, parse_info
 
 
 def local_server(

@@ -1,6 +1,6 @@
 """The servers behind one route URL."""
 
-from services.shared.cluster.routes.addresses import SELF, RouteAddresses
+from natsfleet.shared.cluster.routes.addresses import SELF, RouteAddresses
 
 
 def test_name_of_a_cluster_leads_to_every_other_server():

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from services.shared.cluster.links.handshake import Credentials, StartCompression
-from services.shared.cluster.routes.handshake import Established, Failed, InboundHandshake, OutboundHandshake
-from services.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.links.handshake import Credentials, StartCompression
+from natsfleet.shared.cluster.routes.handshake import Established, Failed, InboundHandshake, OutboundHandshake
+from natsfleet.shared.cluster.routes.mesh import Mesh
 from tests.unit.shared.cluster.routes.factories import local_server
 
 NO_CREDENTIALS = Credentials()

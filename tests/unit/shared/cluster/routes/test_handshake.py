@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from services.shared.cluster.links.handshake import CheckPassword, Credentials
-from services.shared.cluster.routes.handshake import Established, Failed, InboundHandshake, OutboundHandshake, Step
-from services.shared.cluster.routes.mesh import Mesh
-from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.links.handshake import CheckPassword, Credentials
+from natsfleet.shared.cluster.routes.handshake import Established, Failed, InboundHandshake, OutboundHandshake, Step
+from natsfleet.shared.cluster.routes.mesh import Mesh
+from natsfleet.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.unit.shared.cluster.routes.factories import local_server
 
 NO_CREDENTIALS = Credentials()

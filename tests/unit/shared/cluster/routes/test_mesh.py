@@ -7,11 +7,11 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, SendLine
-from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
-from services.shared.cluster.routes.protocol import parse_info
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.advertised import AdvertisedCluster
+from natsfleet.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, SendLine
+from natsfleet.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
+from natsfleet.shared.cluster.routes.protocol import parse_info
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.unit.shared.cluster.routes.factories import info_of, local_server, peer
 
 POOLING = PoolConfig(size=3, pinned=("P", "$SYS"), accounts=frozenset({"P", "$SYS", "X"}))

@@ -4,8 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.cluster.routes.pool import FIRST_SLOT, POOL_SIZE_MAX, PoolConfig, RouteKey, routes_to_dial, slot_of
-from services.shared.cluster.routes.protocol import RouteInfo
+from natsfleet.shared.cluster.routes.pool import (
+    FIRST_SLOT,
+    POOL_SIZE_MAX,
+    PoolConfig,
+    RouteKey,
+    routes_to_dial,
+    slot_of,
+)
+from natsfleet.shared.cluster.routes.protocol import RouteInfo
 
 LOCAL = PoolConfig(size=3, pinned=("P", "$SYS"), accounts=frozenset({"P", "$SYS", "X"}))
 PINNED = [RouteKey(account="P"), RouteKey(account="$SYS")]

@@ -9,11 +9,11 @@ import pytest
 import trio
 import trio.testing
 
-from services.shared.cluster.links.dial import RETRY_MAX_S
-from services.shared.cluster.routes.handshake import RaftAgreed
-from services.shared.cluster.routes.pool_connector import PoolConnector
-from services.shared.cluster.routes.raft_connections import RaftConnections
-from services.shared.net.raft_handover import receive_connection
+from natsfleet.shared.cluster.links.dial import RETRY_MAX_S
+from natsfleet.shared.cluster.routes.handshake import RaftAgreed
+from natsfleet.shared.cluster.routes.pool_connector import PoolConnector
+from natsfleet.shared.cluster.routes.raft_connections import RaftConnections
+from natsfleet.shared.net.raft_handover import receive_connection
 from tests.kit.eventually import eventually
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from services.shared.cluster.compression import needs_reconnect
-from services.shared.cluster.links.dial import retry_after_s
-from services.shared.cluster.routes.mesh import Drop
-from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.protocol import parse_connect
-from services.shared.cluster.routes.reload import diff_routes
-from services.shared.config.options.cluster import ClusterOptions, CompressionOptions
-from services.shared.wire.close_reasons import CloseReason
+from natsfleet.shared.cluster.compression import needs_reconnect
+from natsfleet.shared.cluster.links.dial import retry_after_s
+from natsfleet.shared.cluster.routes.mesh import Drop
+from natsfleet.shared.cluster.routes.peer import Peer
+from natsfleet.shared.cluster.routes.protocol import parse_connect
+from natsfleet.shared.cluster.routes.reload import diff_routes
+from natsfleet.shared.config.options.cluster import ClusterOptions, CompressionOptions
+from natsfleet.shared.wire.close_reasons import CloseReason
 from tests.unit.shared.cluster.routes.factories import peer
 
 ONE, TWO = "nats://a:1", "nats://b:1"

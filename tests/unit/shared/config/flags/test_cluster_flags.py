@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.flags.apply import apply_flags
-from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.flags.apply import apply_flags
+from natsfleet.shared.config.flags.overrides import FlagOverrides
+from natsfleet.shared.config.options.cluster import ClusterOptions
+from natsfleet.shared.config.options.node import Options
 
 FILE = Options(
     cluster=ClusterOptions(name="C", host="10.0.0.1", port=6222, user="u", password="p", routes=("nats://a:1",))

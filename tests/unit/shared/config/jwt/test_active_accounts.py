@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.jwt.active_accounts import find_active_accounts, summarize_account
-from services.shared.config.jwt.pushed_accounts import with_changed_accounts
-from services.shared.config.options.node import Options
+from natsfleet.shared.config.jwt.active_accounts import find_active_accounts, summarize_account
+from natsfleet.shared.config.jwt.pushed_accounts import with_changed_accounts
+from natsfleet.shared.config.options.node import Options
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
 

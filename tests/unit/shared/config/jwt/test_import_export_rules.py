@@ -6,9 +6,9 @@ from itertools import product
 
 import pytest
 
-from services.shared.config.jwt.import_export_rules import export_errors, import_errors
-from services.shared.identity.errors import ClaimsRuleError
-from services.shared.subjects.cover_index import LAYOUTS_MAX
+from natsfleet.shared.config.jwt.import_export_rules import export_errors, import_errors
+from natsfleet.shared.identity.errors import ClaimsRuleError
+from natsfleet.shared.subjects.cover_index import LAYOUTS_MAX
 
 ENTRIES = [
     {"type": "service", "account": "A", "subject": ".".join((*tokens, str(number)))}

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.jwt.account_claims import tagged_user_usage, with_tagged_limits
-from services.shared.config.options.accounts import AccountLimits
-from services.shared.config.options.authorization import Rates, UserUsage
-from services.shared.identity.errors import ClaimsError
+from natsfleet.shared.config.jwt.account_claims import tagged_user_usage, with_tagged_limits
+from natsfleet.shared.config.options.accounts import AccountLimits
+from natsfleet.shared.config.options.authorization import Rates, UserUsage
+from natsfleet.shared.identity.errors import ClaimsError
 
 
 def test_account_tags_set_its_own_limits_and_those_of_each_user():

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import ValidationError
-from services.shared.config.options.accounts import AccountJetStream, AccountOptions, MappingDestination, SubjectMapping
-from services.shared.config.options.imports_exports import ServiceImport, StreamImport, ValidityPeriod
-from services.shared.config.validation import validate_options
+from natsfleet.shared.config.errors import ValidationError
+from natsfleet.shared.config.options.accounts import (
+    AccountJetStream,
+    AccountOptions,
+    MappingDestination,
+    SubjectMapping,
+)
+from natsfleet.shared.config.options.imports_exports import ServiceImport, StreamImport, ValidityPeriod
+from natsfleet.shared.config.validation import validate_options
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer, account_jwt, operator_config, operator_jwt, resolver_preload_config
 

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.shared.config.options.cluster import ClusterOptions, CompressionOptions
-from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.config.options.listeners import WebsocketOptions
-from services.shared.config.options.node import ConsoleOptions, FleetOptions, Options, OtlpOptions
-from services.shared.config.options.operators import OperatorOptions
-from services.shared.config.options.tls import TlsFile, TlsOptions
-from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
+from natsfleet.shared.config.options.cluster import ClusterOptions, CompressionOptions
+from natsfleet.shared.config.options.jetstream import JetStreamOptions
+from natsfleet.shared.config.options.listeners import WebsocketOptions
+from natsfleet.shared.config.options.node import ConsoleOptions, FleetOptions, Options, OtlpOptions
+from natsfleet.shared.config.options.operators import OperatorOptions
+from natsfleet.shared.config.options.tls import TlsFile, TlsOptions
+from natsfleet.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
 from tests.kit.config_files import options
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions, RemoteOptions
-from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
+from natsfleet.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions, RemoteOptions
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
 
 OTHER = "nats://u:s3cret@127.0.0.1:1"
 REMOTE = RemoteOptions(urls=(OTHER, "nats://two:7422"), account="A", nkey_seed="s3cret")

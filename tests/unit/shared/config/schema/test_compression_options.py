@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
+from natsfleet.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
 from tests.kit.config_files import load
 
 MS = 1_000_000

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import PrivateFormat
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
+from natsfleet.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
 from tests.kit.config_tables import key_pem, tls_files
 
 FILES = tls_files()

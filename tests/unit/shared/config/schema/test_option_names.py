@@ -7,8 +7,8 @@ from collections.abc import Mapping
 
 import pytest
 
-from services.shared.config.errors import InvalidOptionsError
-from services.shared.config.schema import (
+from natsfleet.shared.config.errors import InvalidOptionsError
+from natsfleet.shared.config.schema import (
     accounts,
     authorization,
     cluster,
@@ -20,8 +20,8 @@ from services.shared.config.schema import (
     tls,
     top_level,
 )
-from services.shared.config.schema.rules import Rule
-from services.shared.config.schema.unsupported import UNSUPPORTED
+from natsfleet.shared.config.schema.rules import Rule
+from natsfleet.shared.config.schema.unsupported import UNSUPPORTED
 from tests.kit.config_files import load
 from tests.kit.config_tables import SPEC_DIR
 

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.shared.config.errors import InvalidOptionsError
-from services.shared.config.options.accounts import AccountLimits, AccountOptions, MappingDestination, SubjectMapping
-from services.shared.config.options.node import FleetOptions, LogOptions, Options
-from services.shared.config.options.tls import TlsCertificate
-from services.shared.config.units import SECOND
-from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
+from natsfleet.shared.config.errors import InvalidOptionsError
+from natsfleet.shared.config.options.accounts import AccountLimits, AccountOptions, MappingDestination, SubjectMapping
+from natsfleet.shared.config.options.node import FleetOptions, LogOptions, Options
+from natsfleet.shared.config.options.tls import TlsCertificate
+from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
 from tests.kit.config_files import FILE, load, options
 from tests.kit.config_tables import tls_files
 

@@ -5,8 +5,8 @@ import time
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from services.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
-from services.shared.config.schema.renewals import RenewalError, check_renewal
+from natsfleet.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
+from natsfleet.shared.config.schema.renewals import RenewalError, check_renewal
 from tests.kit.pki import CA, LOOPBACK, issue
 
 PAST, FUTURE = (-9, -1), (1, 9)

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from services.shared.config.errors import ConfigError, ParseError, Position
-from services.shared.config.load import no_stored_jwts
-from services.shared.config.options.node import Options
-from services.shared.config.schema.top_level import build_options
-from services.shared.config.syntax.digest import config_digest
-from services.shared.config.syntax.includes import DEPTH_MAX, FILES_MAX
-from services.shared.config.syntax.parser import parse
-from services.shared.config.syntax.values import NESTING_MAX, VALUES_MAX, ConfigMap, Data, Date
+from natsfleet.shared.config.errors import ConfigError, ParseError, Position
+from natsfleet.shared.config.load import no_stored_jwts
+from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.schema.top_level import build_options
+from natsfleet.shared.config.syntax.digest import config_digest
+from natsfleet.shared.config.syntax.includes import DEPTH_MAX, FILES_MAX
+from natsfleet.shared.config.syntax.parser import parse
+from natsfleet.shared.config.syntax.values import NESTING_MAX, VALUES_MAX, ConfigMap, Data, Date
 from tests.kit.config_files import FILE, make_file_reader
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.shared.config.errors import ParseError
-from services.shared.config.syntax.parser import ParseNotes, parse
+from natsfleet.shared.config.errors import ParseError
+from natsfleet.shared.config.syntax.parser import ParseNotes, parse
 
 
 def read(text, key="token"):
