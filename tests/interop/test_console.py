@@ -174,9 +174,7 @@ async def test_nginx_recipe_of_the_manual_serves_a_login_and_a_change(fleet, tmp
     upstream, listen = f"http://127.0.0.1:{fleet['n1'].monitor_port}", f"127.0.0.1:{free_ports(1)[0]}"
     async with nginx(fleet, upstream, listen=listen), browser(tmp_path / "profile") as page:
         operator = Operator(page)
-        await page.open("about:blank")
-        await page.call("Security.setIgnoreCertificateErrors", ignore=True)
-        await page.call("Page.navigate", url=f"https://{listen}/nats/ui/?page=streams")
+        await page.open(f"https://{listen}/nats/ui/?page=streams")
         await operator.sees("This console needs a login.")
         await operator.log_in("a")
         await operator.act("Create a stream", name="ORDERS")

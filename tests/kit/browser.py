@@ -7,8 +7,8 @@ import os
 import shutil
 import subprocess
 from base64 import b64decode
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,19 +33,24 @@ TIMEOUT_S: Final = 60.0
 
 
 class Page:
-    """A browser page. `errors` collects script errors and Content-Security-Policy violations."""
+    """A browser page. `errors` collects script errors and Content-Security-Policy violations.
 
-    def __init__(self, commands: trio.lowlevel.FdStream, responses: trio.lowlevel.FdStream) -> None:
+    It holds only the descriptors of the browser's pipes, so it can outlive a test's event loop.
+    """
+
+    def __init__(self, commands: int, responses: int) -> None:
         self._commands = commands
         self._responses = responses
         self._buffer = b""
         self._last_id = 0
         self._session = ""
+        self._tabs: list[str] = []
         self.errors: list[str] = []
 
     async def open(self, url: str, *, width: int = 1280, height: int = 900, dark: bool = False) -> None:
         """Navigate to `url` with the given viewport size."""
         target = await self.call("Target.createTarget", url="about:blank")
+        self._tabs.append(target["targetId"])
         attached = await self.call("Target.attachToTarget", targetId=target["targetId"], flatten=True)
         self._session = attached["sessionId"]
         for domain in ("Runtime", "Log", "Page"):
@@ -55,7 +60,16 @@ class Page:
         await self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False
         )
+        if url.startswith("https:"):
+            await self.call("Security.setIgnoreCertificateErrors", ignore=True)
         await self.call("Page.navigate", url=url)
+
+    async def close_tabs(self) -> None:
+        """Close what `open` has opened, and forget its errors."""
+        self._session = ""
+        while self._tabs:
+            await self.call("Target.closeTarget", targetId=self._tabs.pop())
+        self.errors.clear()
 
     async def evaluate(self, script: str) -> Any:
         """Evaluate a JavaScript expression in the page, awaiting it if it is a promise."""
@@ -81,7 +95,7 @@ class Page:
         message = {"id": self._last_id, "method": method, "params": parameters}
         if self._session:
             message["sessionId"] = self._session
-        await self._commands.send_all(json.dumps(message).encode() + b"\0")
+        await self._send(json.dumps(message).encode() + b"\0")
         while True:
             response = await self._receive()
             if response.get("id") == self._last_id:
@@ -93,9 +107,15 @@ class Page:
             elif response.get("method") == "Log.entryAdded" and response["params"]["entry"]["level"] == "error":
                 self.errors.append(response["params"]["entry"]["text"])
 
+    async def _send(self, data: bytes) -> None:
+        while data:
+            await trio.lowlevel.wait_writable(self._commands)
+            data = data[os.write(self._commands, data) :]
+
     async def _receive(self) -> dict[str, Any]:
         while b"\0" not in self._buffer:
-            received = await self._responses.receive_some(READ_BYTES)
+            await trio.lowlevel.wait_readable(self._responses)
+            received = os.read(self._responses, READ_BYTES)
             assert received, "the browser exited"
             self._buffer += received
         text, _, self._buffer = self._buffer.partition(b"\0")
@@ -112,6 +132,13 @@ def find_browser() -> str:
 
 @asynccontextmanager
 async def browser(profile: Path) -> AsyncIterator[Page]:
+    """`running_browser` for an `async with`."""
+    with running_browser(profile) as page:
+        yield page
+
+
+@contextmanager
+def running_browser(profile: Path) -> Iterator[Page]:
     """Run a browser for the duration of the block. `profile` is an empty directory for its user data."""
     # Chromium expects the pipes on descriptors 3 and 4.
     command_end, commands = os.pipe()
@@ -130,9 +157,11 @@ async def browser(profile: Path) -> AsyncIterator[Page]:
     )
     os.close(command_end)
     os.close(response_end)
+    os.set_blocking(commands, False)
     try:
-        async with trio.lowlevel.FdStream(commands) as sending, trio.lowlevel.FdStream(responses) as receiving:
-            yield Page(sending, receiving)
+        yield Page(commands, responses)
     finally:
+        os.close(commands)
+        os.close(responses)
         process.kill()
         process.wait()
