@@ -96,11 +96,11 @@ async def test_site_is_rebuilt_after_a_restore_and_shows_no_part_of_its_bucket()
 
             async def is_restored():
                 seen.append(await read_bucket(site, "settings"))
-                assert seen[-1] in (before, None, kept | {"milk": "200"})
-                return seen[-1] not in (before, None)
+                assert seen[-1] in (before, kept | {"milk": "200"})
+                return seen[-1] != before
 
             await eventually(is_restored, within_s=WAIT_S, poll_s=0.1)
-            assert None in seen
+            assert before in seen
             updates = {subject: payload for subject, _, payload in [await next_update() for _ in range(len(kept) + 2)]}
             assert (updates["$KV.settings.milk"], updates["$KV.settings.mistake"]) == (b"200", b"")
             await put(js, milk="300")

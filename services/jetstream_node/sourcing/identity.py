@@ -57,11 +57,11 @@ def describe_difference(identity: str) -> ApiError | None:
 
 
 def describe_rebuild() -> ApiError:
-    """Return the error of a mirror that has started over."""
+    """Return the error of a mirror that copies its bucket again."""
     return ApiError(
         ErrorCode.MIRROR_SETUP_FAILED,
         "the mirror is being rebuilt, because its origin was restored or recreated, or has lost its last changes; "
-        "it answers no reads until it has caught up",
+        "until it has caught up, it answers from its old copy, or not at all if it had to drop that",
     )
 
 

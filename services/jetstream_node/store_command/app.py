@@ -128,7 +128,7 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace, report:
                 f"  {counted(len(lost.msgs), 'message was', 'messages were')} declared lost, from sequence {lost.msgs[0]}"
             )
         if arguments.command == "export" and store.is_being_rebuilt():
-            print("  not exported: this mirror was being rebuilt, and has only a part of its origin's bucket")
+            print("  not exported: this mirror was being rebuilt, and does not have its origin's bucket")
         elif arguments.command == "export":
             _export(store, replica, arguments.target)
         elif arguments.command == "verify":

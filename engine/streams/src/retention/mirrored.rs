@@ -80,6 +80,18 @@ impl<B: BlockStorage> Contents<B> {
         Ok(())
     }
 
+    /// Prepares a mirror to copy its bucket again. After an error, another call continues.
+    pub(crate) fn begin_rebuild(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<(), Unfinished> {
+        // A part of a bucket is not worth keeping.
+        if self.is_withheld {
+            return self.start_over(step, ctx);
+        }
+        // As in `start_over`, the WAL must not keep the messages of a history that has ended.
+        self.has_erased |= self.store.next_copy().is_some();
+        self.store.begin_next_copy();
+        Ok(())
+    }
+
     /// Removes all messages, and lets the sequences begin anew. After an error, another call continues.
     pub(crate) fn start_over(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<(), Unfinished> {
         let mut all = SeqSet::default();
@@ -95,7 +107,7 @@ impl<B: BlockStorage> Contents<B> {
         Ok(())
     }
 
-    /// Returns whether the stream is a mirror that is being rebuilt, and therefore shows its messages to nobody.
+    /// Returns whether the stream is a mirror that has only a part of its bucket, and therefore shows its messages to nobody.
     #[inline]
     pub(crate) fn is_withheld(&self) -> bool {
         self.is_withheld

@@ -13,7 +13,7 @@ use crate::entry::InboundMessage;
 use crate::formats::Rule;
 use crate::publish::{check_discard_new, check_message_size, Ingest, StagedTotals, RECORD_BYTES_MAX};
 use crate::retention::{Addition, Contents};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Message, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::subjects::subject::has_wildcard;
 
@@ -104,6 +104,32 @@ pub(super) fn store(
     Ok(())
 }
 
+/// Adds a message to the next copy of a mirror. The limits that depend on other messages apply at the swap.
+pub(super) fn collect(
+    sourced: &SourcedMessage<'_>,
+    store: &mut Store<impl BlockStorage>,
+    ctx: &StreamContext<'_>,
+) -> Result<(), Rejection> {
+    let InboundMessage { subject, headers, payload, .. } = sourced.message;
+    check_size(&sourced.message, store, ctx)?;
+    store.collect(Message { seq: sourced.seq, time_ns: sourced.time_ns, subject, headers, payload });
+    Ok(())
+}
+
+/// Returns the size that the message would have in the store.
+#[inline]
+fn check_size(
+    message: &InboundMessage<'_>,
+    store: &Store<impl BlockStorage>,
+    ctx: &StreamContext<'_>,
+) -> Result<u64, Rejection> {
+    let size = store.message_size(message.subject.len(), message.headers.len(), message.payload.len());
+    if size > RECORD_BYTES_MAX || check_message_size(message, ctx).is_err() {
+        return Err(Rejection::Invalid(ErrorCode::MessageTooLarge.into()));
+    }
+    Ok(size)
+}
+
 #[inline]
 fn check_limits(
     message: &InboundMessage<'_>,
@@ -111,11 +137,9 @@ fn check_limits(
     store: &mut Store<impl BlockStorage>,
     ctx: &StreamContext<'_>,
 ) -> Result<(), Rejection> {
-    let (InboundMessage { subject, headers, payload, .. }, config) = (*message, ctx.config);
-    let size = store.message_size(subject.len(), headers.len(), payload.len());
-    if size > RECORD_BYTES_MAX || check_message_size(message, ctx).is_err() {
-        Err(Rejection::Invalid(ErrorCode::MessageTooLarge.into()))
-    } else if fits(subject, size, rolls_up, store, config) {
+    let (subject, config) = (message.subject, ctx.config);
+    let size = check_size(message, store, ctx)?;
+    if fits(subject, size, rolls_up, store, config) {
         Ok(())
     } else if (1..size as i64).contains(&config.max_bytes) {
         Err(Rejection::Invalid(ApiError::new(ErrorCode::StoreFailed, "maximum bytes exceeded")))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::progress::SourceProgress;
+use super::swap::Swap;
 use crate::api::{Effects, StreamContext};
 use crate::encoding::binary::{Reader, Writer};
 use crate::entry::{push_record, RecordKind};
@@ -30,6 +31,12 @@ impl SourceProgress {
         self.seq < self.history.complete_seq
     }
 
+    /// Notes that the mirror lacks messages before its position. No history continues an empty lineage.
+    pub(super) fn require_rebuild(&mut self) {
+        self.history.lineage = Some(Lineage::default());
+        self.history.complete_seq = OPEN;
+    }
+
     /// Returns `None` if the copy knows no history. Lost removals matter only to a mirror that `converges`.
     pub(super) fn compare(&self, origin: &Lineage, converges: bool) -> Option<Kinship> {
         let own = self.history.lineage.as_ref()?;
@@ -46,16 +53,19 @@ pub(super) enum Change<'a> {
     Adopt(&'a [u8], HistoryNotice),
     /// The lineage cannot be compared with the origin's, so timestamps must tell where to continue.
     Forget,
-    /// The mirror drops all its messages, and copies this history.
+    /// The mirror copies this history from its start, beside the messages that it has.
     Rebuild(HistoryNotice),
     /// The origin has sent the notice after the message with this sequence.
     Remove(u64, RemovalNotice),
+    /// Two copies do not fit, so the mirror drops the old one before the next is complete.
+    SwapEarly,
 }
 
 const ADOPT: u8 = 1;
 const FORGET: u8 = 2;
 const REBUILD: u8 = 3;
 const REMOVE: u8 = 4;
+const SWAP_EARLY: u8 = 5;
 
 impl<'a> Change<'a> {
     pub(super) fn propose(&self, key: u64, out: &mut Effects) {
@@ -68,6 +78,7 @@ impl<'a> Change<'a> {
                     notice.write(body);
                 }
                 Self::Forget => Writer(body).u8(FORGET),
+                Self::SwapEarly => Writer(body).u8(SWAP_EARLY),
                 Self::Rebuild(notice) => {
                     Writer(body).u8(REBUILD);
                     notice.write(body);
@@ -85,6 +96,7 @@ impl<'a> Change<'a> {
         match rest.u8()? {
             ADOPT => Some(Self::Adopt(rest.string()?, HistoryNotice::read(rest)?)),
             FORGET => Some(Self::Forget),
+            SWAP_EARLY => Some(Self::SwapEarly),
             REBUILD => Some(Self::Rebuild(HistoryNotice::read(rest)?)),
             REMOVE => Some(Self::Remove(rest.u64()?, RemovalNotice::read(rest)?)),
             _ => None,
@@ -92,29 +104,49 @@ impl<'a> Change<'a> {
     }
 
     /// Returns whether the leader's consumer can go on. After an error, another call continues.
+    ///
+    /// It sets `swap` if the next copy must replace the old one although it is incomplete.
     pub(super) fn apply(
         self,
         progress: &mut SourceProgress,
+        swap: &mut Option<Box<Swap>>,
         contents: &mut Contents<impl BlockStorage>,
         step: Step,
         ctx: &mut StreamContext<'_>,
     ) -> Result<bool, Unfinished> {
+        let collected = contents.store().next_copy().map(|copy| copy.messages);
         match self {
-            Self::Adopt(identity, notice) => Ok(adopt(progress, identity, notice, contents.store().totals().messages)),
+            Self::Adopt(identity, notice) => {
+                let messages = collected.unwrap_or(contents.store().totals().messages);
+                Ok(adopt(progress, identity, notice, messages))
+            }
             Self::Forget => {
                 progress.history = KnownHistory { rebuilds: progress.history.rebuilds, ..KnownHistory::default() };
                 Ok(false)
             }
             Self::Rebuild(notice) => {
-                contents.start_over(step, ctx)?;
+                contents.begin_rebuild(step, ctx)?;
                 let (lineage, rebuilds) = (Some(notice.lineage), progress.history.rebuilds + 1);
                 *progress = SourceProgress::default();
                 progress.history = KnownHistory { lineage, followed: 0, rebuilds, complete_seq: OPEN };
                 Ok(false)
             }
             Self::Remove(seq, notice) => {
-                contents.follow_removals((&notice.seqs, notice.erases), step, ctx)?;
+                if collected.is_none() {
+                    contents.follow_removals((&notice.seqs, notice.erases), step, ctx)?;
+                } else if notice.erases {
+                    // The old copy may have the same message, and must not go on serving it.
+                    *swap = Some(Box::new(Swap::erasing(notice.seqs.clone())));
+                } else {
+                    contents.store_mut().remove_collected(&notice.seqs);
+                }
                 Ok(note_removals(progress, seq, &notice))
+            }
+            Self::SwapEarly => {
+                if collected.is_some() {
+                    *swap = Some(Box::default());
+                }
+                Ok(true)
             }
         }
     }
@@ -150,7 +182,8 @@ fn note_removals(progress: &mut SourceProgress, seq: u64, notice: &RemovalNotice
     let is_next = notice.after <= history.followed;
     if notice.is_last && is_next {
         history.followed = notice.until;
-        if is_rebuilding && notice.is_current {
+        let has_history = history.lineage.as_ref().and_then(Lineage::newest_id).is_some();
+        if is_rebuilding && notice.is_current && has_history {
             history.complete_seq = seq;
         }
     }

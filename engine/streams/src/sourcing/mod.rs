@@ -3,7 +3,7 @@
 //! The control plane creates a hidden consumer on the origin and binds its deliver subject to a source with the
 //! `AttachSource` command. The leader checks for gaps and proposes each message in its final form. Each source's progress is
 //! replicated and persistent; a recreated origin is read from its beginning, and one that has lost its tail from
-//! the first sequence that it has used again. A mirror of a bucket also follows removals, and starts over in those cases.
+//! the first sequence that it has used again. A mirror of a bucket also follows removals, and copies it again in those cases.
 //!
 //! Replicas may reject a message while later ones are already in the log. Each record therefore names its predecessor,
 //! and is dropped unless that one was stored.
@@ -22,6 +22,7 @@ mod progress;
 mod record;
 mod sites;
 mod subscription;
+mod swap;
 mod table;
 mod unchecked;
 mod untrusted;
@@ -49,6 +50,7 @@ use origin::parse_origins;
 use progress::SourceProgress;
 use record::RESTORED;
 use subscription::SourceSubscription;
+use swap::Swap;
 use table::{Source, SourceTable};
 
 /// The result of applying a mirrored or sourced message.
@@ -69,6 +71,7 @@ pub(crate) struct Sourcing {
     /// Replicated progress, by origin key.
     progress: BTreeMap<u64, SourceProgress>,
     earlier: EarlierOrigins,
+    swap: Option<Box<Swap>>,
 }
 
 impl Sourcing {
@@ -132,9 +135,10 @@ impl Sourcing {
         now_ns: i64,
         ctx: &mut StreamContext<'_>,
     ) {
+        let is_rebuilding = self.is_rebuilding();
         let Some((_, subscription)) = self.sources.find_subscriber(message.subject) else { return };
         match parse_delivery_metadata(message.reply).filter(|delivery| subscription.needs_space_for(delivery)) {
-            Some(delivery) => subscription.reject(&delivery, error, ctx.out),
+            Some(delivery) => subscription.reject(&delivery, error, is_rebuilding, ctx.out),
             None => self.receive(message, now_ns, ctx),
         }
     }
@@ -174,7 +178,8 @@ impl Sourcing {
         let Some(Source { origin, subscription }) = self.sources.get_mut(key) else { return };
         let progress = self.progress.entry(key).or_default();
         let last_seq = progress.seq_of(identity, ctx.format);
-        let outcome = if seq <= last_seq {
+        let is_collecting = contents.store().next_copy().is_some();
+        let outcome = if seq <= last_seq || (is_collecting && sourced.message.subject.is_empty()) {
             Outcome::Stored
         } else if !ctx.format.has(Rule::CHECKED_SOURCING) || sourced.message.subject.is_empty() {
             unchecked::store(&sourced, origin.is_mirror, ingest, contents, ctx);
@@ -183,6 +188,8 @@ impl Sourcing {
             Outcome::OutOfOrder
         } else if origin.is_external_source && exceeds_hop_limit(sourced.message.headers) {
             Outcome::Looped
+        } else if is_collecting {
+            admission::collect(&sourced, contents.store_mut(), ctx).map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         } else {
             admission::store(&sourced, origin, ingest, contents, ctx)
                 .map_or_else(Outcome::Rejected, |()| Outcome::Stored)
@@ -225,12 +232,18 @@ impl Sourcing {
         if let (Change::Adopt(identity, _), true) = (&change, may_leave) {
             self.earlier.follow(origin.key, progress, identity);
         }
-        let can_go_on = change.apply(progress, contents, step, ctx)?;
+        let can_go_on = change.apply(progress, &mut self.swap, contents, step, ctx)?;
         if let Some(subscription) = subscription.as_mut().filter(|_| !can_go_on) {
             subscription.report_gap(ctx.out);
         }
-        contents.set_withheld(self.is_rebuilding());
+        self.update_withholding(contents);
         Ok(())
+    }
+
+    /// Hides the messages of a mirror that is being rebuilt and no longer has its old copy.
+    #[inline]
+    pub(crate) fn update_withholding(&self, contents: &mut Contents<impl BlockStorage>) {
+        contents.set_withheld(self.is_rebuilding() && contents.store().next_copy().is_none());
     }
 
     #[inline]
@@ -238,7 +251,7 @@ impl Sourcing {
         self.sources.as_slice().first().filter(|source| source.origin.is_mirror)
     }
 
-    /// Returns whether the stream is a mirror that has started over, and has not caught up since.
+    /// Returns whether the stream is a mirror that has begun to copy its bucket again, and has not caught up since.
     #[inline]
     pub(crate) fn is_rebuilding(&self) -> bool {
         self.mirror()

@@ -6,7 +6,7 @@
 //!
 //! The image of a checkpoint is in its [state file](super::state_file) and [page files](super::page_files):
 //!
-//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][summaries, if any]`
+//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][next copy, if any][summaries, if any]`
 //!
 //! The summaries hold what is otherwise computed from all indexes, so that a large store opens without reading them.
 
@@ -71,6 +71,7 @@ impl<B: BlockStorage> Store<B> {
         opened.extra = Some(rest.string().ok_or_else(|| corrupt("the state file is truncated"))?.to_vec());
         store.lost.restore(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
         store.erasures.restore(&mut rest, store.checkpoints).ok_or_else(|| corrupt("the state file is truncated"))?;
+        store.restore_next_copy(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
         // Indexes that fit in the cache are loaded now, which also links their messages.
         let is_lazy = !options.keeps_indexes && !store.cache.has_room(store.slots_in_files() * SLOT_BYTES);
         if is_lazy && matches!(rest.u8(), Some(SUMMARIES | EXACT_SUMMARIES)) {
@@ -87,6 +88,7 @@ impl<B: BlockStorage> Store<B> {
             store.compare_files(at, block, index);
         }
         store.find_stale_records(&files);
+        store.find_stale_collected(&lengths);
         Ok((store, opened))
     }
 
@@ -99,6 +101,7 @@ impl<B: BlockStorage> Store<B> {
         image.append(extra);
         self.lost.save(image.open());
         self.erasures.save(&mut Writer(image.open()));
+        self.save_next_copy(image.open());
         let before = image.open().len();
         self.save_summaries(&mut Writer(image.open()));
         self.block_list_bytes = entry_bytes + image.open().len() - before;
@@ -107,7 +110,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Reads a block and writes it back. Fails if a record is no longer readable, which then needs repair.
     pub(super) fn rewrite_block(&mut self, block: u64) -> Result<(), StorageError> {
-        let Some(at) = self.position_of(block) else { return Ok(()) };
+        let Some(at) = self.position_of(block) else { return self.rewrite_collected(block) };
         let examined = self.examine(at)?;
         if !examined.unreadable.is_empty() || !examined.image.faults.is_empty() {
             return Err(StorageError::Failed(format!("{} lost data after a failed fsync", FileName::Block(block))));
@@ -208,7 +211,9 @@ impl<B: BlockStorage> Store<B> {
         for &(name, _) in files {
             let (block, needed) = match name {
                 FileName::Block(block) if self.compressed.contains(&block) => (block, false),
-                FileName::Block(block) | FileName::Compressed(block) => (block, has_file.contains_key(&block)),
+                FileName::Block(block) | FileName::Compressed(block) => {
+                    (block, has_file.contains_key(&block) || self.is_collected(block))
+                }
                 FileName::Index(block) => (block, has_file.get(&block) == Some(&true)),
                 FileName::State(_) | FileName::Pages { .. } => continue,
             };

@@ -186,7 +186,9 @@ impl<B: BlockStorage> Store<B> {
             return Err(error.clone());
         }
         self.dirty.dedup();
-        self.dirty.retain(|&block| self.segments.iter().rev().any(|segment| segment.block == block));
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.retain(|&block| self.is_collected(block) || self.position_of(block).is_some());
+        self.dirty = dirty;
         self.overwrite_erased(is_background);
         self.dirty.sort_unstable();
         self.dirty.dedup();

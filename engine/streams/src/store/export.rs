@@ -98,7 +98,12 @@ impl<B: BlockStorage> Store<B> {
                 files.push((FileName::Index(segment.block), index_file::file_bytes(segment)));
             }
         }
-        let blocks = Arc::new(self.segments.iter().map(|segment| segment.block).collect());
+        let mut blocks: BTreeSet<u64> = self.segments.iter().map(|segment| segment.block).collect();
+        for (block, end) in self.collected_blocks() {
+            files.push((FileName::Block(block), end));
+            blocks.insert(block);
+        }
+        let blocks = Arc::new(blocks);
         self.exports.push(Arc::clone(&blocks));
         Ok(Export {
             state: StateReader { pieces: image.into_shared().into(), at: 0, checksum: 0 },

@@ -25,7 +25,9 @@ impl<B: BlockStorage> Store<B> {
 
     /// Estimates the bytes of removed messages in a memory stream's blocks.
     fn dead_bytes(&self) -> u64 {
-        self.blocks.resident_bytes().saturating_sub(self.totals.bytes + self.totals.messages * RECORD_EXCESS_BYTES)
+        let messages = self.totals.messages + self.next_copy().map_or(0, |copy| copy.messages);
+        let live_bytes = self.totals.bytes + self.next_copy_bytes() + messages * RECORD_EXCESS_BYTES;
+        self.blocks.resident_bytes().saturating_sub(live_bytes)
     }
 
     /// Frees what an export or a capture has kept. A memory stream has no checkpoint that would do this.

@@ -33,6 +33,7 @@ mod live_slots;
 mod loading;
 mod long_lookups;
 mod lookup;
+mod next_copy;
 mod page_files;
 mod planned;
 mod prefetch;
@@ -76,6 +77,7 @@ pub use filter::Filter;
 pub use index_cache::IndexCache;
 pub(crate) use last_messages::{LastMessages, Revision};
 pub(crate) use long_lookups::{DeletedList, LastMatch, LastPerSubject, MatchCount, SubjectPage, TimeSearch};
+pub(crate) use next_copy::{Collected, CollectedRecords, NextCopy};
 pub(crate) use planned::BlockDraft;
 pub use prefetch::ReadWindow;
 pub use record::Message;
@@ -183,6 +185,7 @@ pub struct Store<B: BlockStorage> {
     tail: Tail,
     has_active_block: bool,
     planned: VecDeque<PlannedBlock>,
+    next_copy: Option<Box<NextCopy>>,
     /// Buffers of sealed blocks whose write failed.
     unwritten_tails: Vec<Tail>,
     pages: ReadCache,
@@ -250,6 +253,7 @@ impl<B: BlockStorage> Store<B> {
             tail: Tail::default(),
             has_active_block: false,
             planned: VecDeque::new(),
+            next_copy: None,
             unwritten_tails: Vec::new(),
             pages: ReadCache::default(),
             encoded_indexes: BTreeMap::new(),
@@ -367,6 +371,8 @@ impl<B: BlockStorage> Store<B> {
         let message = Message { seq, time_ns, subject, headers, payload };
         if !self.follows_plan(message) {
             self.prepare_segment(seq, time_ns, length);
+        } else if let Some(segment) = self.segments.back_mut() {
+            segment.pad_to(seq);
         }
         let id = self.subjects.intern(subject);
         if let Some(segment) = self.segments.back_mut() {
@@ -466,7 +472,10 @@ impl<B: BlockStorage> Store<B> {
 
     /// Writes buffered records to their block files.
     fn flush(&mut self) {
-        self.write_error = None;
+        self.write_error = self.write_collected().err();
+        if self.write_error.is_some() {
+            return;
+        }
         while let Some(mut tail) = self.unwritten_tails.pop() {
             if let Err(error) = tail.write(&mut self.blocks) {
                 self.unwritten_tails.push(tail);

@@ -24,6 +24,10 @@ impl SeqSet {
         self.ranges.iter().fold(0, |count, (first, last)| count.saturating_add(last - first).saturating_add(1))
     }
 
+    pub(crate) fn range_count(&self) -> usize {
+        self.ranges.len()
+    }
+
     /// Returns whether `seq` is in the set.
     pub fn contains(&self, seq: u64) -> bool {
         self.next_from(seq) == Some(seq)

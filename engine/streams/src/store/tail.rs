@@ -9,14 +9,15 @@ use super::record::{self, Message, BLOCK_HEADER_BYTES};
 use crate::formats::PayloadFileName;
 
 /// Flush threshold.
-const WRITE_BYTES: usize = 256 << 10;
+pub(super) const WRITE_BYTES: usize = 256 << 10;
 /// Flushed data is kept for readers until the buffer reaches this size.
 const KEEP_BYTES: usize = 1 << 20;
 
 /// The progress through a [planned block](super::planned), all of which is in the buffer.
 #[derive(Debug)]
 struct Plan {
-    file: PayloadFileName,
+    /// `None` for a block of the [next copy](super::next_copy), which has its own file.
+    file: Option<PayloadFileName>,
     last_index: u64,
     /// The offsets of the last record that was appended, and of the next one.
     previous: usize,
@@ -33,7 +34,7 @@ pub(super) struct Tail {
     bytes: Vec<u8>,
     written: usize,
     plan: Option<Plan>,
-    /// The block's file is a payload file, so it takes no more records.
+    /// The block's file was not written from this buffer, so it takes no more records.
     is_adopted: bool,
 }
 
@@ -48,8 +49,14 @@ impl Tail {
 
     /// Starts a planned block, whose records the entries up to `last_index` are expected to append.
     pub(super) fn planned(block: u64, bytes: Vec<u8>, file: PayloadFileName, last_index: u64) -> Self {
-        let plan = Plan { file, last_index, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
+        let plan = Plan { file: Some(file), last_index, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
         Self { block, bytes, plan: Some(plan), ..Self::default() }
+    }
+
+    /// Starts a block of the next copy, whose records are expected to be appended. So many of its bytes are `written`.
+    pub(super) fn collected(block: u64, bytes: Vec<u8>, written: usize) -> Self {
+        let plan = Plan { file: None, last_index: 0, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
+        Self { block, bytes, written, plan: Some(plan), is_adopted: true, ..Self::default() }
     }
 
     #[inline]
@@ -72,6 +79,7 @@ impl Tail {
     pub(super) fn abandon_plan(&mut self) {
         if let Some(plan) = self.plan.take() {
             self.bytes.truncate(plan.next);
+            self.written = self.written.min(plan.next);
             self.bytes.shrink_to(KEEP_BYTES);
             self.chain = self.bytes.last_chunk().copied().map_or(0, u32::from_le_bytes);
         }
@@ -161,7 +169,7 @@ impl Tail {
     #[cold]
     fn end_plan<B: BlockStorage>(&mut self, blocks: &mut B) {
         let (name, length) = (FileName::Block(self.block), self.bytes.len());
-        match self.plan.take_if(|plan| plan.next == length && blocks.adopt(name, plan.file)) {
+        match self.plan.take_if(|plan| plan.next == length && plan.file.is_some_and(|file| blocks.adopt(name, file))) {
             Some(Plan { previous, .. }) => {
                 self.bytes = self.bytes[previous..].to_vec();
                 (self.start, self.written, self.is_adopted) = (previous as u64, self.bytes.len(), true);

@@ -245,7 +245,7 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Takes the steps that a new entry or a record has left, because each may stop: it does the queued removals, restarts
-    /// schedules, expires messages, message IDs and idle batches, and completes an update.
+    /// schedules, expires messages, message IDs and idle batches, completes an update, and swaps in a mirror's next copy.
     #[inline]
     fn finish_steps(&mut self, step: Step, out: &mut Effects) -> Result<(), Halt> {
         self.ingest.continue_pending(step, &mut self.contents, &mut self.env.context(out))?;
@@ -268,6 +268,10 @@ impl<B: BlockStorage> Stream<B> {
                 self.contents.continue_removals(step, &mut self.env.context(out))?;
                 self.contents.restart_schedules(step)?;
             }
+        }
+        if self.store().next_copy().is_some() {
+            let ctx = &mut self.env.context(out);
+            self.has_diverged |= !self.sourcing.swap_if_due(&mut self.ingest, &mut self.contents, step, ctx)?;
         }
         Ok(())
     }

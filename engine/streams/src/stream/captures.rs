@@ -53,7 +53,7 @@ impl<B: BlockStorage> Stream<B> {
         with_consumers: bool,
     ) -> Result<CaptureDraft, ApiError> {
         self.stall().map_or(Ok(()), Err)?;
-        self.check_complete()?;
+        self.check_not_rebuilding()?;
         Ok(CaptureDraft {
             id,
             request: InfoRequest { subjects_filter, ..InfoRequest::default() },

@@ -287,6 +287,11 @@ impl<B: BlockStorage> Stream<B> {
             StatePart { name: "TTL deadlines", bytes: deadlines.join(0) },
             part("confirmations", &|out| self.contents.confirmed.save(self.env.config(), format, out)),
             part("histories", &|out| self.save_histories(out)),
+            part("next copies", &|out| {
+                if let Some(copy) = store.next_copy() {
+                    copy.save_replicated(out);
+                }
+            }),
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
             StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),

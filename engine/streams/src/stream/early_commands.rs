@@ -64,7 +64,7 @@ impl<B: BlockStorage> Stream<B> {
             && self.config().retention == Retention::Limits
             && self.early_commands.request_ids.len() < EARLY_COMMANDS_MAX
             && self.backlog_bytes() == 0
-            && !self.contents.is_withheld()
+            && !self.sourcing.is_rebuilding()
             && self.may_deliver();
         let (command, reply) = match command {
             _ if !is_possible => return false,

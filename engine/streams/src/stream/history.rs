@@ -51,6 +51,14 @@ impl<B: BlockStorage> Stream<B> {
     #[inline]
     pub(super) fn check_complete(&self) -> Result<(), ApiError> {
         if self.contents.is_withheld() {
+            return self.check_not_rebuilding();
+        }
+        Ok(())
+    }
+
+    /// Fails while the stream is a mirror whose messages are not those up to its position in the origin.
+    pub(super) fn check_not_rebuilding(&self) -> Result<(), ApiError> {
+        if self.sourcing.is_rebuilding() {
             return Err(ApiError::new(ErrorCode::Unavailable, "the mirror is being rebuilt from its origin"));
         }
         Ok(())
@@ -63,14 +71,15 @@ impl<B: BlockStorage> Stream<B> {
             return Some(REBUILDING_STATUS);
         }
         let is_for_origin = || Freshness::Current.of_answer(request, &self.config().name) == Freshness::Mirror;
-        (self.sourcing.differs() && is_for_origin()).then_some(DIFFERS_STATUS)
+        let differs = self.sourcing.differs() || self.store().next_copy().is_some();
+        (differs && is_for_origin()).then_some(DIFFERS_STATUS)
     }
 
     #[inline]
     pub(super) fn end_history_entry(&mut self) {
         let last_seq = self.store().totals().last_seq;
         self.contents.history.advance_to(last_seq);
-        self.contents.set_withheld(self.sourcing.is_rebuilding());
+        self.sourcing.update_withholding(&mut self.contents);
     }
 
     pub(super) fn save_histories(&self, out: &mut Vec<u8>) {

@@ -219,9 +219,9 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().write_error()
     }
 
-    /// Returns the total message size as reported by the API.
+    /// Returns the total message size as reported by the API, and that of a mirror's next copy.
     pub fn bytes(&self) -> u64 {
-        self.contents.store().totals().bytes
+        self.store().totals().bytes + self.store().next_copy_bytes()
     }
 
     /// Estimates the memory that a stream takes. A file stream's indexes belong to the node's cache, and do not count.
@@ -257,6 +257,6 @@ impl<B: BlockStorage> Stream<B> {
         self.publisher.configure(config, &self.env.setup().domain);
         self.sourcing.configure(config);
         self.contents.store_mut().keep_indexes(checkpoint::keeps_indexes(config));
-        self.contents.set_withheld(self.sourcing.is_rebuilding());
+        self.sourcing.update_withholding(&mut self.contents);
     }
 }

@@ -8,6 +8,7 @@ use natsfleet_core::protocol::oversized::Oversized;
 use super::admission::Rejection;
 use super::backlog::Backlog;
 use super::delivery::{copy_headers, exceeds_hop_limit, parse_delivery_metadata, DeliveryMetadata};
+use super::known_history::Change;
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
 use super::untrusted::{check_delivery, is_flow_control_subject};
@@ -292,9 +293,18 @@ impl SourceSubscription {
         overlap.classify(Mark { seq: delivery.seq, time_ns: delivery.time_ns }) == Novelty::New
     }
 
-    /// Drops a delivery for which the node or the account has no space.
-    pub(super) fn reject(&mut self, delivery: &DeliveryMetadata<'_>, error: &ApiError, out: &mut Effects) {
+    /// Drops a delivery for which the node or the account has no space. A mirror that `is_rebuilding` gives up its old copy.
+    pub(super) fn reject(
+        &mut self,
+        delivery: &DeliveryMetadata<'_>,
+        error: &ApiError,
+        is_rebuilding: bool,
+        out: &mut Effects,
+    ) {
         if !self.has_gap {
+            if is_rebuilding {
+                Change::SwapEarly.propose(self.consumer.key, out);
+            }
             self.pending = check_delivery(delivery).map_or(0, |()| delivery.pending);
             self.fail(error, out);
         }
