@@ -63,6 +63,7 @@ LINUX_CALLERS: Final = (
     "services/shared/linux/",
     # These read /proc to find out whether a browser is on this host.
     "services/monitor/console/access/",
+    "services/shared/role_link/visitors/",
     # This inspects nodes through /proc, also on other hosts.
     "services/tools/upgrade/",
 )

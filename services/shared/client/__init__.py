@@ -1,1 +1,1 @@
-"""The NATS client of the operator tools and of the console (`docs/design/operations.md#the-tools-client`)."""
+"""The NATS client of the operator tools, the console and the HTTP API (`docs/design/operations.md#the-tools-client`)."""

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, TypeAlias
 import anyio
 from msgspec.structs import replace
 
-from natsfleet.shared.client.connection import Connection
+from natsfleet.shared.client.connection import Connection, Output
 from natsfleet.shared.client.credentials import Login, load_login, load_tls, renew_token, wants_tls
 from natsfleet.shared.client.errors import CommandError, raise_first_error
 from natsfleet.shared.client.handshake import (
@@ -116,7 +116,7 @@ class Client:
         self._subscriptions: dict[bytes, Inbox] = {}
         self._flushes: deque[Inbox] = deque()
         """One for each PING that awaits its PONG."""
-        self._connection: Connection | None = None
+        self._connection: Output | None = None
         self._refusal = ""
         """The server's last error on this connection."""
         self._connecting = anyio.Lock()
@@ -127,13 +127,13 @@ class Client:
     def is_connected(self) -> bool:
         return self._connection is not None
 
-    async def connect(self) -> Connection:
+    async def connect(self) -> Output:
         """Return the connection, opening it if necessary. Raise RequestError with each server's cause."""
         if self._connection is not None:
             return self._connection  # without a pause, so that requests leave in the order of the calls
         return await self._connect()
 
-    async def _connect(self) -> Connection:
+    async def _connect(self) -> Output:
         asked_s = anyio.current_time()
         async with self._connecting:
             if self._connection is None and self.info.server_id and not self._is_roaming:
@@ -181,9 +181,13 @@ class Client:
         self.server_max_payload = link.info.max_payload
         self._discover(link.info)
         self._refusal = ""
-        self._connection = Connection(link.stream, on_item=self._on_item, on_lost=self._on_lost)
-        self._connection.write(b"SUB %b %b\r\n" % (self._requester.wildcard.encode(), _REPLIES_SID))
-        self._start_task(self._connection.run)
+        self._open(link)
+
+    def _open(self, link: Link) -> None:
+        connection = Connection(link.stream, on_item=self._on_item, on_lost=self._on_lost)
+        self._connection = connection
+        connection.write(b"SUB %b %b\r\n" % (self._requester.wildcard.encode(), _REPLIES_SID))
+        self._start_task(connection.run)
 
     def close(self, error: RequestError | None = None) -> None:
         """Drop the connection, and fail everything that waits on it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 import anyio
 from anyio.abc import ByteStream
@@ -21,6 +21,17 @@ def find_cause(error: Exception) -> BaseException:
     return error.__cause__ if isinstance(error.__cause__, OSError) else error
 
 
+class Output(Protocol):
+    """The sending side of a connection. `backlog_bytes` is what waits to be sent."""
+
+    @property
+    def backlog_bytes(self) -> int: ...
+
+    def write(self, data: bytes) -> None: ...
+
+    def close(self) -> None: ...
+
+
 class Connection:
     """Calls `on_item` with each operation of the server.
 
@@ -34,6 +45,7 @@ class Connection:
         self._on_item = on_item
         self._on_lost = on_lost
         self._outbox: list[bytes] = []
+        self.backlog_bytes = 0
         self._has_more = anyio.Event()
         self._scope = anyio.CancelScope()
         self._is_closed = False
@@ -41,6 +53,7 @@ class Connection:
     def write(self, data: bytes) -> None:
         """Queue data. A caller that sends much must wait for the server's responses in between."""
         self._outbox.append(data)
+        self.backlog_bytes += len(data)
         self._has_more.set()
 
     def close(self) -> None:
@@ -82,6 +95,7 @@ class Connection:
             self._has_more = anyio.Event()
             data = b"".join(self._outbox)
             self._outbox.clear()
+            self.backlog_bytes = 0
             try:
                 await self._stream.send(data)
             except anyio.BusyResourceError:

@@ -27,7 +27,7 @@ INFO_WAIT_S: Final = 4.0
 ADDRESS_WAIT_S: Final = 4.0
 """How long one address of a name may take to accept the connection, if the name has others."""
 
-Dial: TypeAlias = Callable[[], Awaitable[socket.socket]]
+Dial: TypeAlias = Callable[[], Awaitable[ByteStream]]
 
 
 class HandshakeError(Exception):
@@ -67,7 +67,7 @@ class TlsPolicy(NamedTuple):
 class Link(NamedTuple):
     """A connection whose login the server has accepted. `tls` is the policy for further ones."""
 
-    stream: ByteStream
+    stream: BufferedByteStream
     info: ServerInfo
     tls: TlsPolicy
 
@@ -131,7 +131,7 @@ class Handshake:
 
     async def _open_transport(self) -> ByteStream:
         if self._dial is not None:
-            return await wrap_socket(await self._dial())
+            return await self._dial()
         host, port = self._address.host, self._address.port
         self._step = f"looking up {host}"
         *others, last = [target[0] for *_, target in await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)]

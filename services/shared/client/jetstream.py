@@ -159,7 +159,7 @@ class JetStream(JetStreamApi):
         self._has_answered = True
         return reply
 
-    def _build_rejection(self, error: ErrorInfo, *, endpoint: str) -> ApiError:
+    def _build_rejection(self, error: ErrorInfo, *, endpoint: str) -> Exception:
         return ApiError(f"the {self.side} rejected {endpoint}: {error.description}", error.err_code, rejection=error)
 
     def _build_invalid_response(self, error: InvalidJsonError) -> CommandError:

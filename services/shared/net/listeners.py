@@ -25,6 +25,13 @@ immediate restart.
 """
 BIND_RETRY_S: Final = 0.005
 WILDCARDS: Final = frozenset({"", "0.0.0.0", "::", "[::]"})
+LOOPBACK_VARIABLE: Final = "NATSFLEET_PUBLISHED_ON_LOOPBACK"
+"""A variable, because it describes the container's ports."""
+
+
+def is_published_on_loopback() -> bool:
+    """Return whether a container engine forwards the host's loopback to the HTTP ports, and nothing else."""
+    return os.environ.get(LOOPBACK_VARIABLE) == "1"
 
 
 class ListenError(Exception):

@@ -33,6 +33,11 @@ def is_argument(text: str) -> bool:
     return not _SEPARATOR.search(text)
 
 
+def printable(text: str) -> str:
+    """Replace the surrogate escapes of bytes that are not UTF-8, so that the text can go into JSON."""
+    return text.encode(errors="surrogateescape").decode(errors="replace")
+
+
 def escape(text: str) -> str:
     """Percent-encode line breaks and zero bytes. This is for text that cannot be refused, such as an error's."""
     return text.translate(_ESCAPES)

@@ -99,6 +99,10 @@ pub struct Conn {
     pub(super) violations: Option<Box<Violations>>,
     pub(super) dirty: bool,
     pub(super) is_flush_postponed: bool,
+    /// The client has asked to be told what becomes of each of its requests and subscriptions.
+    pub(crate) wants_outcomes: bool,
+    /// It has been sent `-ERR` since this was last cleared.
+    pub(crate) has_new_error: bool,
     pub(crate) first_ping_seen: bool,
     pub(crate) pings_out: u32,
     pub(crate) ping_sent_ns: u64,

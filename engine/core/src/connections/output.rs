@@ -272,6 +272,9 @@ impl Connections {
         let mut line = Vec::with_capacity(text.len() + 9);
         push_line(&mut line, &[b"-ERR '", text, b"'"]);
         self.send(slot, &line);
+        if let Some(conn) = self.slots.get_mut(slot) {
+            conn.has_new_error = true;
+        }
     }
 
     /// Collects the connections whose output or state changed since the last call. The I/O driver flushes each once.

@@ -1,5 +1,6 @@
 //! Parses and dispatches client frames.
 
+use crate::engine::outcomes::ASK_FOR_OUTCOMES;
 use crate::engine::rate_limits::Verdict;
 use crate::engine::stamps::parse_oversized;
 use crate::engine::Engine;
@@ -54,6 +55,7 @@ impl Engine {
             return stopped;
         }
         let is_watched = self.conns.get(slot).is_some_and(|conn| conn.is_rate_limited() || conn.unanswered.is_some());
+        let wants_outcomes = self.conns.get(slot).is_some_and(|conn| conn.wants_outcomes);
         while at < buffer.len() {
             let Self { batch, conns, accounts, subs, .. } = self;
             at = batch.publish(conns, accounts, subs, slot, (buffer, at), &limits).unwrap_or(at);
@@ -77,7 +79,9 @@ impl Engine {
                         break;
                     }
                     at += used;
-                    if verdict == Verdict::Process {
+                    if wants_outcomes {
+                        self.handle_reported_frame(slot, frame, verdict, buffer, now_ns);
+                    } else if verdict == Verdict::Process {
                         self.handle_client_frame(slot, frame, buffer, now_ns);
                     }
                     self.run_deferred();
@@ -136,7 +140,8 @@ impl Engine {
         verdict
     }
 
-    fn handle_client_frame(&mut self, slot: u32, frame: Frame<'_>, buffer: &[u8], now_ns: u64) {
+    #[inline(always)]
+    pub(super) fn handle_client_frame(&mut self, slot: u32, frame: Frame<'_>, buffer: &[u8], now_ns: u64) {
         if self.conns.settings().trace {
             self.conns.trace_in(slot, &frame);
         }
@@ -147,6 +152,11 @@ impl Engine {
             Frame::Ping => self.conns.handle_ping(slot),
             Frame::Pong => self.conns.handle_pong(slot, now_ns),
             Frame::Connect(json) => self.handle_connect(slot, json, now_ns),
+            Frame::Info(json) if json.trim_ascii() == ASK_FOR_OUTCOMES => {
+                if let Some(conn) = self.conns.get_mut(slot) {
+                    conn.wants_outcomes = true;
+                }
+            }
             Frame::Info(json) => {
                 if let Some(conn) = self.conns.get(slot) {
                     self.conns.emit(Event::ClientInfoReceived { cid: conn.admission.cid, json: json.into() });

@@ -30,6 +30,7 @@ mod matching;
 mod monitoring;
 mod mqtt;
 mod new_streams;
+mod outcomes;
 mod output;
 mod publish;
 mod rate_limits;

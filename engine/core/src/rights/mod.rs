@@ -8,12 +8,15 @@
 //! | `stream_subjects` | The subjects of the streams that this router knows of |
 //! | `withdrawn_subjects` | The subjects that streams have had until recently |
 //! | `sender` | What one connection can reach, and the check itself |
+//! | `storing` | Whether a stream would acknowledge a connection's message |
 
 mod api_demands;
 mod demands;
 mod sender;
+mod storing;
 mod stream_subjects;
 mod withdrawn_subjects;
 
 pub(crate) use self::sender::{Refusal, Sender};
+pub(crate) use self::storing::Storing;
 pub(crate) use self::stream_subjects::{may_hide_stream, stores_deliveries, StreamSubjects};

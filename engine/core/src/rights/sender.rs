@@ -17,7 +17,7 @@ use crate::subjects::reserved::{api_request, is_api, is_consumer_feedback, is_je
 use crate::subjects::subject;
 
 /// A check refuses a subject that leads through more service imports than this.
-const SERVICE_IMPORTS_MAX: u32 = 64;
+pub(super) const SERVICE_IMPORTS_MAX: u32 = 64;
 const SERVICE_REPLY_PREFIX: &[u8] = b"_R_.";
 const DELIVER_SETTING: &str = "the deliver subject";
 

@@ -68,12 +68,12 @@ class Gate:
                 "This link has been used, or is from before a restart. The server's log has a newer one."
             )
         return Redeemed(
-            proof, await self._sessions.needs_credentials(await self.visitors.identify(request, has_link=True))
+            proof, await self._sessions.needs_credentials(await self.visitors.identify(request, has_proof=True))
         )
 
     async def log_in(self, request: Request, credentials: Credentials) -> LoggedIn:
         """Raise CommandError with the router's refusal."""
-        visitor = await self.visitors.identify(request, has_link=self._link.is_proof(credentials.proof))
+        visitor = await self.visitors.identify(request, has_proof=self._link.is_proof(credentials.proof))
         try:
             token, session = await self._sessions.log_in(credentials, visitor)
         except CommandError as error:

@@ -7,20 +7,14 @@ import secrets
 import time
 from typing import Final
 
+from natsfleet.shared.net.listeners import is_published_on_loopback
 from natsfleet.shared.process.role_plan import MONITORING_LISTENER, RolePlan
 from natsfleet.shared.role_link.console import is_loopback
 from natsfleet.shared.telemetry.log import Logger
 
-LOOPBACK_VARIABLE: Final = "NATSFLEET_PUBLISHED_ON_LOOPBACK"
-"""A variable, because it describes the container's ports."""
 PORT_VARIABLE: Final = "NATSFLEET_PUBLISHED_MONITOR_PORT"
 REPEAT_S: Final = 10
 _HOSTS_AT_LOCALHOST: Final = ("", "0.0.0.0", "::", "127.0.0.1")
-
-
-def is_published_on_loopback() -> bool:
-    """Return whether a container engine forwards the host's loopback to the monitoring port, and nothing else."""
-    return os.environ.get(LOOPBACK_VARIABLE) == "1"
 
 
 def is_login_offered(plan: RolePlan) -> bool:

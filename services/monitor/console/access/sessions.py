@@ -4,27 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import socket
-import ssl
-from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, suppress
-from functools import partial
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-import msgspec
 from msgspec import Struct
 
 from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
 from natsfleet.monitor.system.reports import fetch
 from natsfleet.monitor.system.views import Connection, Connz
 from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT, account_names, system_account
-from natsfleet.shared.client.client import Access, Client, RequestError
-from natsfleet.shared.client.credentials import Login, load_tls, parse_credentials
+from natsfleet.shared.client.client import RequestError
+from natsfleet.shared.client.credentials import Login, parse_credentials
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.client.handshake import HandshakeError, ServerInfo, TlsPolicy
-from natsfleet.shared.client.settings import ConnectionSettings
+from natsfleet.shared.client.handshake import HandshakeError, ServerInfo
+from natsfleet.shared.client.user_client import UserClient
+from natsfleet.shared.client.visitor_login import build_route, build_settings, dial_for
 from natsfleet.shared.config.options.node import Options
-from natsfleet.shared.role_link.console import CONSOLE_ROLE, LINE_BYTES_MAX, Verdict, Visitor
+from natsfleet.shared.role_link.console import Visitor
 from natsfleet.shared.role_link.dialer import LinkDialer
 from natsfleet.shared.subjects.tokens import is_valid_literal_subject
 from natsfleet.shared.telemetry.redaction import repr_without
@@ -40,55 +37,15 @@ SESSIONS_MAX: Final = 1024
 IDLE_S: Final = 30 * 60
 LOGINS_AT_ONCE: Final = 16
 DENIED_SUBJECTS_MAX: Final = 256
-_TASKS: Final = set[asyncio.Task[None]]()
-"""asyncio itself keeps only weak references to tasks."""
-
-
-def build_client(options: Options, dialer: LinkDialer, visitor: Visitor, login: Login, inbox_prefix: str) -> Client:
-    """Return a client that has not connected yet."""
-    console, tls = options.fleet.console, options.tls
-    settings = ConnectionSettings(url=console.server or "localhost", ca=console.ca_file, inbox_prefix=inbox_prefix)
-    if console.server:
-        context, is_required = load_tls(settings), bool(console.ca_file) or console.server.startswith("tls://")
-    else:
-        # The role link has authenticated the router already.
-        context, is_required = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), False
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    comes_first = tls is not None and tls.handshake_first_delay_ns == 0
-    policy = TlsPolicy(lambda: context, is_required, comes_first, has_certificate=False)
-    return Client(settings, Access(login, policy, partial(_dial, dialer, visitor)), start_task=_start_task)
-
-
-def _start_task(run: Callable[[], Coroutine[None, None, None]]) -> None:
-    """Serve a connection beyond the HTTP request that has opened it."""
-    task = asyncio.create_task(run())
-    _TASKS.add(task)
-    task.add_done_callback(_TASKS.discard)
 
 
 async def asks_for_credentials(dialer: LinkDialer, visitor: Visitor) -> bool:
     """Read the server's INFO, so that no login has to fail. Assume that it asks if it sends none before TLS."""
-    with suppress(OSError, ValueError, HandshakeError), await _dial(dialer, visitor) as link:
+    with suppress(OSError, ValueError, HandshakeError), await dial_for(dialer, visitor) as link:
         async with asyncio.timeout(INFO_WAIT_S):
             line = await asyncio.get_running_loop().sock_recv(link, INFO_BYTES_MAX)
         return decode_json(line.removeprefix(b"INFO "), ServerInfo).auth_required
     return True
-
-
-async def _dial(dialer: LinkDialer, visitor: Visitor) -> socket.socket:
-    loop, line = asyncio.get_running_loop(), b""
-    with ExitStack() as on_failure:
-        link = on_failure.enter_context(await asyncio.to_thread(dialer.dial, CONSOLE_ROLE))
-        await loop.sock_sendall(link, msgspec.json.encode(visitor) + b"\n")
-        # The router's INFO follows at once, so the verdict is read byte by byte.
-        while not line.endswith(b"\n"):
-            if len(line) == LINE_BYTES_MAX or not (byte := await loop.sock_recv(link, 1)):
-                raise HandshakeError("the router did not take the login")
-            line += byte
-        if refusal := decode_json(line, Verdict).refusal:
-            raise HandshakeError(refusal)
-        on_failure.pop_all()
-    return link
 
 
 class Credentials(Struct, frozen=True, forbid_unknown_fields=True):
@@ -110,7 +67,7 @@ class Session:
     An operator is a user of the system account, or of the only other account.
     """
 
-    def __init__(self, client: Client, identity: Connection, *, is_operator: bool) -> None:
+    def __init__(self, client: UserClient, identity: Connection, *, is_operator: bool) -> None:
         self.client = client
         self.identity = identity
         self.is_operator = is_operator
@@ -157,7 +114,8 @@ class Sessions:
             login = parse_credentials(credentials.creds.strip())
         if credentials.inbox_prefix and not is_valid_literal_subject(credentials.inbox_prefix):
             raise CommandError("the inbox prefix is not a subject without wildcards")
-        client = build_client(self._options(), self._dialer, visitor, login, credentials.inbox_prefix)
+        settings = build_settings(self._options(), credentials.inbox_prefix)
+        client = UserClient(settings, login, build_route(self._options(), self._dialer, visitor), needs_inbox=True)
         try:
             async with self._logins:
                 identity = await self._identify(client)
@@ -223,11 +181,10 @@ class Sessions:
             session.expiry.cancel()
         session.expiry = asyncio.get_running_loop().call_later(IDLE_S, self.log_out, token)
 
-    async def _identify(self, client: Client) -> Connection:
+    async def _identify(self, client: UserClient) -> Connection:
         """Connect, and look up the connection. The user may lack the permission to ask for it."""
-        await client.connect()
+        await client.log_in()
         info = client.info
-        await client.flush()  # The server may refuse the subscription for replies.
         options = {"cid": info.client_id, "auth": True, "only_clients": True}
         page = await fetch(self._servers, ServerRef(info.server_id, ""), "CONNZ", options, Connz)
         if page is None or not page.connections or page.connections[0].cid != info.client_id:

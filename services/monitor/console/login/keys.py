@@ -13,31 +13,30 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from natsfleet.monitor.console.login.messages import LANES, PAGE_MESSAGES, SEARCH_S, Messages, gather, require_message
-from natsfleet.monitor.console.login.payloads import Encoding, Message, describe, encode_headers, to_bytes, to_editable
+from natsfleet.monitor.console.login.payloads import Encoding, Message, describe, to_bytes, to_editable
 from natsfleet.monitor.console.login.requests import (
     Change,
     Count,
     Impact,
     Outcome,
     Request,
-    Response,
     check_filter,
-    check_key,
     check_name,
+    user_of,
 )
 from natsfleet.monitor.console.settings import parse_duration
 from natsfleet.shared.client.client import RequestError
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
 from natsfleet.shared.net.jetstream import StreamInfo
+from natsfleet.shared.operations.errors import ConditionError
+from natsfleet.shared.operations.keys import DELETE_HEADERS, Bucket, is_marker
 from natsfleet.shared.problems.formatting import format_bytes
 from natsfleet.shared.subjects.tokens import is_valid_literal_subject
 from natsfleet.shared.telemetry.log import Logger
-from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.times import format_go_duration
 
-KEY_OPERATION: Final = "KV-Operation"
 _TTL: Final = "Nats-TTL"
 _SERVER_HEADER_PREFIXES: Final = (
     *("nats-expected-", "nats-batch-", "nats-schedul", "nats-trace-", "nats-required-api-level"),
@@ -124,10 +123,6 @@ def bucket_prefix(info: StreamInfo, kind: str, namespace: str) -> str:
     return f"{namespace}.{'*' if info.has_origin else info.name.removeprefix(f'{kind}_')}."
 
 
-def _is_marker(stored: StoredMessage) -> bool:
-    return any(header.name in (KEY_OPERATION, "Nats-Marker-Reason") for header in stored.headers)
-
-
 def _ttl_of(stored: StoredMessage) -> str:
     return next((header.value for header in stored.headers if header.name == _TTL), "")
 
@@ -151,9 +146,9 @@ class ReadKeys(Request, frozen=True, tag="read_keys"):
     def _show(self, stored: StoredMessage) -> Message | None:
         key, text = stored.subject.split(".", 2)[2], self.text.encode().lower()
         is_wanted = text in key.encode().lower() or text in stored.data.lower()
-        if is_wanted and _is_marker(stored) and self.find_deleted and is_valid_literal_subject(self.subject or ">"):
+        if is_wanted and is_marker(stored) and self.find_deleted and is_valid_literal_subject(self.subject or ">"):
             return replace(describe(stored, key=key), is_deleted=True)
-        return describe(stored, key=key) if is_wanted and not _is_marker(stored) else None
+        return describe(stored, key=key) if is_wanted and not is_marker(stored) else None
 
 
 class EditableValue(Struct, frozen=True):
@@ -183,27 +178,19 @@ class _KeyChange(Change, frozen=True):
     revision: Count
     payload: str = ""
 
-    async def _last(self, api: JetStream) -> StoredMessage | None:
-        return await get_message(api, self.stream, last_by_subj=self._subject())
-
-    def _subject(self) -> str:
+    def _open(self, api: JetStream) -> Bucket:
         if not check_name(self.stream).startswith("KV_"):
             raise CommandError(f"{self.stream} is not a key-value bucket")
-        return f"$KV.{self.stream.removeprefix('KV_')}.{check_key(self.key)}"
+        return Bucket(user_of(api), self.stream.removeprefix("KV_"))
 
-    async def _store(self, api: JetStream, data: bytes, headers: list[str], revision: int) -> int:
-        guards = [f"Nats-Expected-Stream: {self.stream}", f"Nats-Expected-Last-Subject-Sequence: {revision}"]
+    async def _last(self, api: JetStream) -> StoredMessage | None:
+        return await self._open(api).find_last(self.key)
+
+    async def _store(self, api: JetStream, data: bytes, headers: Sequence[str], revision: int) -> int:
         try:
-            return api.decode(
-                await api.request(self._subject(), data, headers=encode_headers(headers + guards)), Response
-            ).seq
-        except ApiError as error:
-            has_no_responders = (cause := error.unanswered) and cause.is_transient and not cause.may_have_arrived
-            if has_no_responders and (origin := (await api.stream(self.stream)).config.get("mirror")):
-                raise CommandError(f"{self.stream} is a mirror; change the key in {origin['name']}") from None
-            if error.err_code in (ErrorCode.WRONG_LAST_SEQUENCE, ErrorCode.WRONG_LAST_SEQUENCE_IN_BATCH):
-                raise CommandError(f"{error}; the key has changed since it was shown") from None
-            raise
+            return await self._open(api).write(self.key, data, headers, after=revision)
+        except ConditionError as error:
+            raise CommandError(f"{error}; the key has changed since it was shown") from None
 
 
 class PutKey(_KeyChange, frozen=True, tag="put_key"):
@@ -218,7 +205,7 @@ class PutKey(_KeyChange, frozen=True, tag="put_key"):
     async def run(self, api: JetStream) -> Outcome:
         data, last = to_bytes(self.payload, self.encoding), await self._last(api)
         revision, headers, ttl = self.revision, list[str](), ""
-        if last is not None and not _is_marker(last):
+        if last is not None and not is_marker(last):
             if not revision:
                 raise CommandError(f"the key {self.key} exists already")
             headers = [each.line for each in last.headers if not each.name.lower().startswith(_SERVER_HEADER_PREFIXES)]
@@ -240,5 +227,5 @@ class DeleteKey(_KeyChange, frozen=True, tag="delete_key"):
         return Impact(f"This deletes one key, whose value has {format_bytes(len(last.data) if last else 0)}.", self.key)
 
     async def run(self, api: JetStream) -> Outcome:
-        await self._store(api, b"", [f"{KEY_OPERATION}: DEL"], self.revision)
+        await self._store(api, b"", DELETE_HEADERS, self.revision)
         return Outcome("The key is deleted.")

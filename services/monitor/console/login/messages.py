@@ -11,11 +11,13 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec import Struct
 
 from natsfleet.monitor.console.login.payloads import Message, describe
-from natsfleet.monitor.console.login.requests import Count, Request, check_filter, check_name
+from natsfleet.monitor.console.login.requests import Count, Request, check_filter, check_name, user_of
 from natsfleet.monitor.console.publishers import find_publisher
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
+from natsfleet.shared.operations.errors import NotFoundError
+from natsfleet.shared.operations.messages import read_message
 
 T = TypeVar("T")
 
@@ -180,6 +182,7 @@ class ReadMessage(Request, frozen=True, tag="read_message"):
 
 
 async def require_message(api: JetStream, stream: str, seq: int) -> StoredMessage:
-    if (stored := await get_message(api, check_name(stream), seq=seq)) is None:
-        raise CommandError(f"{stream} no longer has a message {seq}")
-    return stored
+    try:
+        return await read_message(user_of(api), stream, seq)
+    except NotFoundError:
+        raise CommandError(f"{stream} no longer has a message {seq}") from None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -14,6 +13,8 @@ from msgspec import Struct
 from natsfleet.monitor.console.publishers import PUBLISHER_HEADER, Publisher, find_publisher
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.redrive.letters import StoredMessage, parse_letter
+from natsfleet.shared.operations.publishing import encode_headers
+from natsfleet.shared.wire.lines import printable as printable
 
 PREVIEW_BYTES: Final = 4096
 
@@ -72,10 +73,6 @@ def describe(stored: StoredMessage, *, bytes_max: int = PREVIEW_BYTES, key: str 
     )
 
 
-def printable(text: str) -> str:
-    return text.encode(errors="surrogateescape").decode(errors="replace")
-
-
 def _as_text(data: bytes) -> str | None:
     with suppress(UnicodeDecodeError):
         return None if _CONTROL_CHARACTERS.search(text := data.decode()) else text
@@ -109,13 +106,6 @@ def to_bytes(text: str, encoding: Encoding) -> bytes:
         return bytes.fromhex(text)
     except ValueError:
         raise CommandError("in hex, each byte is two of the digits 0-9 and a-f, such as 0d 0a") from None
-
-
-def encode_headers(lines: Sequence[str]) -> bytes:
-    """Return the header block of these lines, which may hold surrogate escapes."""
-    return (
-        "".join(f"{line}\r\n" for line in ("NATS/1.0", *lines, "")).encode(errors="surrogateescape") if lines else b""
-    )
 
 
 def parse_headers(text: str) -> bytes:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
 from natsfleet.shared.client.client import RequestError
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import ApiError, JetStream
+from natsfleet.shared.client.user_client import UserClient
 from natsfleet.shared.net.jetstream import encode_body
-from natsfleet.shared.subjects.tokens import is_valid_subject
-from natsfleet.shared.wire.jetstream_values import is_valid_name
+from natsfleet.shared.operations.names import check_filter as check_filter
+from natsfleet.shared.operations.names import check_name as check_name
 
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
-_KEY: Final = re.compile(r"[-/_=a-zA-Z0-9]+(\.[-/_=a-zA-Z0-9]+)*")
 
 
 class Request(Struct, frozen=True, kw_only=True, tag_field="action", forbid_unknown_fields=True):
@@ -85,21 +84,7 @@ def explain(error: CommandError, *, is_change: bool) -> str:
     return str(error)
 
 
-def check_name(name: str) -> str:
-    """Return a name that is safe as one token of a subject, or raise CommandError."""
-    if not name or not is_valid_name(name):
-        raise CommandError(f"{name!r} is not a valid name")
-    return name
-
-
-def check_filter(subject: str) -> str:
-    """Return a subject that may have wildcards, or `>` for an empty one. Raise CommandError."""
-    if subject and not is_valid_subject(subject):
-        raise CommandError(f"{subject!r} is not a valid subject")
-    return subject or ">"
-
-
-def check_key(key: str) -> str:
-    if not _KEY.fullmatch(key):
-        raise CommandError(f"{key!r} is not a valid key; it may have letters, digits and - / _ = .")
-    return key
+def user_of(api: JetStream) -> UserClient:
+    """Return the session's connection, which the operations take."""
+    assert isinstance(api.client, UserClient), "every session has one"
+    return api.client

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from typing import Final
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -20,15 +19,14 @@ from natsfleet.monitor.console.login.payloads import (
     printable,
     to_bytes,
 )
-from natsfleet.monitor.console.login.requests import Change, Outcome, Request, Response, check_filter
+from natsfleet.monitor.console.login.requests import Change, Outcome, Request, check_filter, user_of
 from natsfleet.shared.client.client import Client, Inbox, RequestError
-from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.client.redrive.letters import StoredMessage
-from natsfleet.shared.subjects.tokens import is_valid_literal_subject
+from natsfleet.shared.operations.names import check_subject
+from natsfleet.shared.operations.publishing import Outgoing, publish, send_request
 from natsfleet.shared.wire import client_protocol as core
 from natsfleet.shared.wire.plurals import counted
-from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 WATCH_MESSAGES_MAX: Final = 50
 """The server ends a watch's subscription after this many messages, so that a busy subject cannot flood the monitor."""
@@ -47,64 +45,26 @@ class _Outgoing(Change, frozen=True):
     payload: str = ""
     encoding: Encoding = "text"
 
-    def _encode(self) -> core.Message:
-        if not is_valid_literal_subject(self.subject):
-            raise CommandError(f"{self.subject!r} is not a subject without wildcards")
-        return core.Message(self.subject, "", parse_headers(self.headers), to_bytes(self.payload, self.encoding))
+    def _encode(self) -> Outgoing:
+        subject = check_subject(self.subject)
+        return Outgoing(subject, to_bytes(self.payload, self.encoding), parse_headers(self.headers))
 
     def describe(self) -> str:
         return f"{self.__struct_config__.tag} {counted(len(self._encode().payload), 'byte')} on {self.subject!r}"
 
 
-class _Names(Struct, frozen=True):
-    streams: list[str] | None = None
-
-
-class _Ack(Struct, frozen=True):
-    """What a stream's answer has, also if it is a refusal."""
-
-    stream: str
-
-
 class Publish(_Outgoing, frozen=True, tag="publish"):
-    """Waits for the ack if a stream stores the subject. `stream` is that of the page, for a user who may not look it up."""
+    """Waits for the ack if a stream stores the subject. `stream` is that of the page, and is named in the log."""
 
     stream: str = ""
 
     async def run(self, api: JetStream) -> Outcome:
-        message, client = self._encode(), api.client
-        if (is_acknowledged := await self._is_acknowledged(api)) is None:
-            is_acknowledged, note = bool(self.stream), "The console could not ask whether a stream stores this subject."
-        else:
-            note = "No stream acknowledges messages on this subject."
-        if not is_acknowledged:
-            client.publish(message.subject, message.payload, headers=message.headers)
-            await client.flush(published=self.subject)
-            return Outcome(f"The server has accepted the message. {note}")
-        with client.inbox(timeout_s=0) as inbox:
-            inbox.asked = self.subject
-            client.publish(message.subject, message.payload, reply=inbox.subject, headers=message.headers)
-            ack = api.decode(api.check(await _receive_ack(inbox), f"the message on {self.subject}"), Response)
+        ack = await publish(user_of(api), self._encode())
+        if ack is None:
+            return Outcome("The server has accepted the message. No stream acknowledges messages on this subject.")
         if ack.duplicate:
             return Outcome(f"{ack.stream} did not store the message, because it is a duplicate of sequence {ack.seq}.")
         return Outcome(f"{ack.stream} has accepted the message as sequence {ack.seq}.")
-
-    async def _is_acknowledged(self, api: JetStream) -> bool | None:
-        """Return None if that cannot be found out. A reply subject would make any other message a request."""
-        with suppress(CommandError):
-            body = msgspec.json.encode({"subject": self.subject})
-            names = api.decode(await api.request(f"{api.prefix}STREAM.NAMES", body), _Names).streams
-            return bool(names and not (await api.stream(names[0])).config.get("no_ack"))
-        return None
-
-
-async def _receive_ack(inbox: Inbox) -> bytes:
-    """Pass over the replies of ordinary subscribers."""
-    while not (reply := await inbox.next()).status.startswith("503"):
-        with suppress(InvalidJsonError):
-            decode_json(reply.payload, _Ack)
-            return reply.payload
-    raise CommandError("no stream has taken the message")
 
 
 class Replied(Outcome, frozen=True, kw_only=True):
@@ -115,7 +75,7 @@ class SendRequest(_Outgoing, frozen=True, tag="request"):
     async def run(self, api: JetStream) -> Outcome:
         message, clock = self._encode(), asyncio.get_running_loop().time
         sent_s = clock()
-        reply = await api.client.request(message.subject, message.payload, headers=message.headers)
+        reply = await send_request(user_of(api), replace(message, timeout_s=api.client.settings.timeout_s))
         text = f"The reply came after {(clock() - sent_s) * 1000:,.0f} ms."
         return Replied(text, reply=_describe_core(reply, bytes_max=_REPLY_BYTES_MAX))
 
