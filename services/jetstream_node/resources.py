@@ -17,7 +17,6 @@ from natsfleet.jetstream_node.storage.directory import (
     check_foreign_streams,
     choose_store_dir,
     describe_limits,
-    describe_unused_stores,
     lock_store,
     lock_temporary_store,
     temporary_store_dir,
@@ -123,18 +122,24 @@ def open_resources(
     """
     settings = options.jetstream
     assert settings is not None, "this role requires JetStream to be enabled"
-    if store_dir := choose_store_dir(store_dir=options.store_dir, data_dir=options.fleet.data_dir, temp_dir=temp_dir):
+    clustered = configured_cluster(options) is not None
+    store_dir = choose_store_dir(store_dir=options.store_dir, data_dir=options.fleet.data_dir, temp_dir=temp_dir)
+    if store_dir and not options.store_dir:
+        # Lazy import: most nodes have a store_dir.
+        from natsfleet.jetstream_node.storage.default_store import choose_default_store
+
+        store_dir = choose_default_store(store_dir, temp_dir=temp_dir, name=options.server_name, is_clustered=clustered)
+    if store_dir:
         # Check before locking, which would write a file among nats-server's.
         check_foreign_streams(os.path.join(store_dir, DIRECTORY), is_configured=True, report=log.error)
         directory, lock_fd = lock_store(store_dir, name=options.server_name)
-        if not options.store_dir:
-            for warning in describe_unused_stores(directory, temp_dir=temp_dir):
-                log.warn(warning)
     else:
         log.warn("Temporary storage directory used, data could be lost on system reboot")
         directory, lock_fd = lock_temporary_store(temporary_store_dir(temp_dir), name=options.server_name)
         if options.fleet.data_dir:
-            log.warn(f"To keep the store, stop the server and move {directory} to {options.fleet.data_dir}/{DIRECTORY}")
+            target = os.path.join(options.fleet.data_dir, DIRECTORY)
+            unused = ", in place of the empty store there" if os.path.isdir(target) else ""
+            log.warn(f"To keep the store, stop the server and move {directory} to {target}{unused}")
         check_foreign_streams(directory, is_configured=False, report=log.error)
     if (mount := read_mount(lock_fd)) is not None and (unmet := describe_limits(mount)):
         log.warn(f"JetStream: the store {directory} is on {mount.kind}: {unmet}")
@@ -151,7 +156,7 @@ def open_resources(
     )
     engine = ForwardingEngine(limits, seed=seed, io_threads=0)
     register_accounts(engine, options, numbers)
-    system, clustered = system_account(options), configured_cluster(options) is not None
+    system = system_account(options)
     keys = read_keys(directory, settings, clustered=clustered, warn=log.error, random_bytes=random_bytes)
     with suppress(CorruptFileError, DecryptionError):  # handled in `MetaStore.load`
         read_meta_state(directory, keys)

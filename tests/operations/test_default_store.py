@@ -9,14 +9,14 @@ from tests.operations.host import message_count, nats, until_healthy
 from tests.operations.plain_cluster import background
 
 DATA_DIR = "fleet { data_dir: data }"
+COMMAND = [Path(sys.prefix, "bin/natsfleet"), "server", "-c", "node.conf"]
 
 
 @contextmanager
-def node(folder, settings):
-    (folder / "tmp").mkdir(exist_ok=True)
+def node(folder, settings, temporary="tmp"):
+    (folder / temporary).mkdir(exist_ok=True)
     (folder / "node.conf").write_text(f"http: 8222\njetstream: enabled\n{settings}")
-    command = [Path(sys.prefix, "bin/natsfleet"), "server", "-c", "node.conf"]
-    with background(command, folder / "node.log", TMPDIR=f"{folder}/tmp"):
+    with background(COMMAND, folder / "node.log", TMPDIR=f"{folder}/{temporary}"):
         until_healthy([8222])
         yield
 
@@ -45,9 +45,16 @@ def test_store_in_the_temporary_directory_is_used_until_it_is_moved(host, tmp_pa
         assert message_count("S") == 1
 
 
-def test_store_that_a_start_with_another_temporary_directory_has_hidden_is_named(host, tmp_path):
+def test_start_with_another_temporary_directory_abandons_no_store(host, tmp_path):
     with node(tmp_path, ""):
         add_message()
-    (tmp_path / "data/jetstream").mkdir(parents=True)
+    with node(tmp_path, DATA_DIR, temporary="other"):
+        assert (tmp_path / "data/jetstream/node.json").exists()
     with node(tmp_path, DATA_DIR):
-        assert f"there is another one in {tmp_path}/tmp/nats/jetstream." in (tmp_path / "node.log").read_text()
+        assert message_count("S") == 1
+
+    with node(tmp_path, DATA_DIR, temporary="other"):
+        add_message()
+    with background(COMMAND, tmp_path / "refused.log", TMPDIR=f"{tmp_path}/tmp") as refused:
+        assert refused.wait(30) != 0
+    assert f"both data/jetstream and {tmp_path}/tmp/nats/jetstream may be" in (tmp_path / "refused.log").read_text()

@@ -92,26 +92,14 @@ def choose_store_dir(*, store_dir: str, data_dir: str, temp_dir: str) -> str:
         return store_dir
     if os.path.isdir(os.path.join(data_dir, DIRECTORY)):
         return data_dir
-    return "" if _list_temporary_stores(temp_dir) else data_dir
+    return "" if list_temporary_stores(temp_dir) else data_dir
 
 
-def _list_temporary_stores(temp_dir: str) -> list[str]:
+def list_temporary_stores(temp_dir: str) -> list[str]:
+    """Return the stores of the servers that have run without a `store_dir`."""
     parent = temporary_store_dir(temp_dir)
     locks = glob.glob(f"{DIRECTORY}*/{LOCK_FILE}", root_dir=parent)
     return sorted(os.path.join(parent, os.path.dirname(lock)) for lock in locks)
-
-
-def describe_unused_stores(directory: str, *, temp_dir: str) -> list[str]:
-    """Return a warning for each temporary store, which the default store in `directory` hides.
-
-    A start with another temporary directory leaves both. Either may have messages, so only the operator can choose.
-    """
-    return [
-        f"JetStream uses the store {directory}, but there is another one in {other}. If that has "
-        f"this server's streams, stop the server, move {directory} away, and move the other store to its place"
-        for other in _list_temporary_stores(temp_dir)
-        if os.path.realpath(other) != os.path.realpath(directory)
-    ]
 
 
 def lock_temporary_store(store_dir: str, *, name: str) -> LockedDirectory:

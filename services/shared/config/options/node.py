@@ -162,7 +162,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     counted](docs/howto/observe.md#long-steps)."""
     data_dir: Annotated[str, Option("data_dir", "string", Restart())] = ""
     """Holds the readiness files in `run/`, which otherwise go under `TMPDIR`. With `up`, it defaults to `./data`.
-    It is the default `store_dir`, unless only `TMPDIR` has a store: that one is used, with a warning, until you move it."""
+    It is the default `store_dir`, unless only the store in `TMPDIR` has had streams: that one is used, with a warning, until
+    you move it. If both stores have been in use, JetStream refuses to start."""
     role_link: Annotated[RoleLinkOptions, Option("role_link", "fleet.parse_role_link", Restart(style="hidden"))] = (
         RoleLinkOptions()
     )
