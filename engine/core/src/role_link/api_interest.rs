@@ -6,11 +6,13 @@
 
 use crate::accounts::Account;
 use crate::connections::{Connections, Sub, Subscriptions};
+use crate::mqtt::headers::push_number;
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::{is_router_queue, THROTTLE_QUEUE};
 
 /// With a node's ID appended: the jetstream_node that subscribes to this has not heard from that node for some time.
 const SILENT_PREFIX: &str = "$NF.SILENT.";
+const NODE_DIGITS_MAX: usize = 10;
 /// Interest in this is a watch notice: a client or a stream on that server subscribes to API requests, and must get all.
 pub(crate) const WATCH_SUBJECT: &[u8] = b"$NF.WATCHES";
 /// Requests without a domain. Those for the local domain have been mapped to this prefix.
@@ -25,7 +27,9 @@ pub(crate) struct ApiInterest<'a> {
 impl ApiInterest<'_> {
     /// Returns whether the jetstream_node in `link` takes a node for silent. A router without one believes any.
     pub(crate) fn is_silent(&self, system: &Account, link: Option<u32>, node: u32) -> bool {
-        let subject = format!("{SILENT_PREFIX}{node}").into_bytes();
+        let mut subject = Vec::with_capacity(SILENT_PREFIX.len() + NODE_DIGITS_MAX);
+        subject.extend_from_slice(SILENT_PREFIX.as_bytes());
+        push_number(&mut subject, node.into());
         self.subs.any_match(system, &subject, |sub| {
             *sub.subject == *subject && sub.queue.is_none() && link.is_none_or(|link| link == sub.conn)
         })

@@ -1,6 +1,8 @@
 //! Writes and obeys the marks that separate a leader's copy of a message from the other copies.
 //! See `docs/design/raft.md#claims`.
 
+use std::fmt::Write;
+
 use crate::connections::Conn;
 use crate::protocol::claim::{Mark, Receipt};
 use crate::protocol::trace_headers::set_header;
@@ -13,6 +15,9 @@ use crate::role_link::supercluster::DIRECT_GET_QUEUE;
 use crate::routing::dispatcher::{Dispatcher, FanOut};
 use crate::subjects::reserved::is_direct_get;
 use crate::subjects::sublist::MatchResult;
+
+/// Most marks are shorter, so that their list is allocated once.
+const MARK_BYTES: usize = 48;
 
 /// What the copies of a message carry that are not addressed to a leader.
 #[derive(Debug)]
@@ -33,7 +38,14 @@ pub(crate) struct CopyMarks {
 impl CopyMarks {
     pub(crate) fn new(marks: &[Mark], skips_nodes: bool) -> Self {
         let awaits_swap = marks.iter().any(|mark| matches!(mark, Mark::Not(group) if group.is_swap()));
-        let list = marks.iter().map(Mark::to_string).collect::<Vec<_>>().join(" ");
+        let mut list = String::with_capacity(marks.len() * MARK_BYTES);
+        for mark in marks {
+            if !list.is_empty() {
+                list.push(' ');
+            }
+            // Writing to a string cannot fail.
+            _ = write!(list, "{mark}");
+        }
         Self { list, skips_nodes, awaits_swap, skips_stream: false, served_hub: None, skips_link: false }
     }
 
