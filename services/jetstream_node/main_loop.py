@@ -247,6 +247,7 @@ class JetStreamService:
                 await trio.sleep(POLL_S)
         await self._monitoring.publish_stats()
         await core.interest.flush(next(iter(core.registry.accounts)))
+        self._router.announce_streams()
         if self._channel is not None:
             self._channel.send(Ready())
 

@@ -79,6 +79,8 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     schedule_batch()
     cid_range = plan.incarnation * plan.options.fleet.routers + plan.router_number - 1
     engine.skip_cids(cid_range * CIDS_PER_ROUTER)
+    if plan.incarnation > 0 and plan.options.jetstream is not None:
+        engine.await_streams()
     for name in config.directory.accounts:
         engine.install_account(numbers.number(name), config.mappings.get(name))
     if may_have_peers(plan.options):

@@ -310,6 +310,16 @@ impl ForwardingEngine {
         self.submit(|engine, _| engine.close_unserved_clients());
     }
 
+    /// Lets requests without a receiver wait for the node's streams. Call in a router that has been restarted.
+    fn await_streams(&self) {
+        self.submit(|engine, _| engine.await_streams());
+    }
+
+    /// Tells the router behind a link that all streams have subscribed.
+    fn announce_streams(&self, cid: u64) {
+        self.submit(move |engine, _| engine.announce_streams(cid));
+    }
+
     /// Like `close`, once the client's requests have been answered, or after about 2 s.
     #[pyo3(signature = (cid, reason, text=None))]
     fn close_when_answered(&self, cid: u64, reason: In<CloseReason>, text: Option<String>) {

@@ -29,6 +29,7 @@ class RouterLink:
         self._dialer = LinkDialer(plan, log)
         self._cid = 0
         self._closed = trio.Event()
+        self._serves_streams = False
         self.stance = Stance.OWN
         routes = plan.options.cluster.routes if plan.options.cluster is not None else ()
         self.info = RouterInfo(expected_nodes=max(len(routes) + 1, 2))
@@ -42,8 +43,15 @@ class RouterLink:
             self._cid, self._closed = cid, trio.Event()
             greeting = info_line(JetStreamInfo(defers_to_hub=self.defers_to_hub))
             self._engine.adopt(link.detach(), link_handover(cid, kind="router"), initial_output=greeting)
+            if self._serves_streams:
+                self._engine.announce_streams(cid)
             on_connect(self._dialer.identity)
             await self._closed.wait()
+
+    def announce_streams(self) -> None:
+        """Tell this router and its successors that the streams have subscribed, so that no request waits for them."""
+        self._serves_streams = True
+        self._engine.announce_streams(self._cid)
 
     def on_info(self, text: bytes) -> None:
         """Handle an INFO line from the router."""

@@ -227,6 +227,10 @@ class ForwardingEngine:
         """Starts to note the requests of these clients, or of all present ones, for `close_when_answered`."""
     def close_unserved_clients(self) -> None:
         """From now on, a request without a receiver closes its client instead of getting "no responders"."""
+    def await_streams(self) -> None:
+        """Lets requests without a receiver wait for the node's streams. Call in a router that has been restarted."""
+    def announce_streams(self, cid: int) -> None:
+        """Tells the router behind a link that all streams have subscribed."""
     def close_when_answered(self, cid: int, reason: CloseReason, text: str | None = ...) -> None:
         """Like `close`, once the client's requests have been answered, or after about 2 s."""
     def send_info(self, cids: Sequence[int], info: bytes) -> None:

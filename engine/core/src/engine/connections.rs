@@ -31,6 +31,8 @@ impl Engine {
                 self.routes.resend_all(&mut self.conns, &self.accounts, &self.leafnodes, slot);
                 if kind == ConnKind::Router {
                     self.router.attach(&mut self.conns, slot);
+                } else {
+                    self.announce_streams_to_sibling(slot);
                 }
             }
             ConnKind::GatewayIn | ConnKind::GatewayOut => {
@@ -208,6 +210,7 @@ impl Engine {
         self.leave_rate_limits(slot);
         let sub_views = self.subs.sub_views_of(&self.conns, slot, CLOSED_SUBS_MAX);
         self.stop_advertising(slot);
+        self.note_lost_streams(slot);
         self.jetstream.detach(&mut self.conns, slot);
         self.router.detach(&mut self.conns, slot);
         self.suspend_claims_of(slot);

@@ -3,6 +3,8 @@
 //! The response to a creation can overtake the new interest, which travels on another connection. A peer confirms a
 //! flush behind all the interest that it has, so the request waits for that and is routed again. Its client is paused
 //! meanwhile, so later messages do not overtake it. See `docs/design/raft.md#new-interest`.
+//!
+//! A request is held in the same way while [a role restarts](super::role_restarts).
 
 use std::collections::BTreeMap;
 
@@ -32,6 +34,8 @@ struct HeldRequest {
 pub(super) struct InterestChecks {
     /// By the ID of the flush, and thus in the order of their deadlines.
     waiting: BTreeMap<u64, HeldRequest>,
+    /// These wait for the node's streams, and have the same deadline.
+    awaiting_streams: Vec<HeldRequest>,
     confirmed: Vec<HeldRequest>,
     last_id: u64,
     backoff_until_ns: u64,
@@ -42,7 +46,13 @@ impl InterestChecks {
         if !self.confirmed.is_empty() {
             return Some(0);
         }
-        self.waiting.first_key_value().map(|(_, request)| request.deadline_ns)
+        let oldest = self.waiting.values().take(1).chain(self.awaiting_streams.first());
+        oldest.map(|request| request.deadline_ns).min()
+    }
+
+    /// Ends the wait for the node's streams.
+    pub fn on_streams_served(&mut self) {
+        self.confirmed.append(&mut self.awaiting_streams);
     }
 
     /// Notes that all peers have confirmed a flush.
@@ -55,6 +65,9 @@ impl InterestChecks {
             self.confirmed.push(late.remove());
             self.backoff_until_ns = now_ns + BACKOFF_NS;
         }
+        if self.awaiting_streams.first().is_some_and(|request| request.deadline_ns <= now_ns) {
+            self.confirmed.append(&mut self.awaiting_streams);
+        }
         std::mem::take(&mut self.confirmed)
     }
 }
@@ -64,12 +77,16 @@ impl Engine {
     #[cold]
     pub(super) fn hold_for_interest(&mut self, slot: u32, request: &Publish<'_>, subject: &[u8], now_ns: u64) -> bool {
         let Some(conn) = self.conns.get(slot) else { return false };
-        let may_wait = conn.kind == ConnKind::Client && !conn.paused && self.tracing.is_none();
-        let is_due = conn.check_times.is_due(subject, now_ns) && now_ns >= self.interest_checks.backoff_until_ns;
-        if !(may_wait && is_due && self.has_peers_to_flush()) {
+        if conn.kind != ConnKind::Client || conn.mqtt.is_some() || conn.paused || self.tracing.is_some() {
             return false;
         }
         let cid = conn.admission.cid;
+        let is_due = conn.check_times.is_due(subject, now_ns) && now_ns >= self.interest_checks.backoff_until_ns;
+        let restart_deadline_ns = self.start_waiting_for_streams(now_ns);
+        let needs_check = is_due && self.has_peers_to_flush();
+        if restart_deadline_ns.is_none() && !needs_check {
+            return false;
+        }
         self.conns.get_mut(slot).into_iter().for_each(|conn| conn.paused = true);
         let held = HeldRequest {
             cid,
@@ -77,8 +94,12 @@ impl Engine {
             reply: request.reply.to_vec(),
             header_bytes: request.header_bytes,
             body: request.body.to_vec(),
-            deadline_ns: now_ns + TIMEOUT_NS,
+            deadline_ns: restart_deadline_ns.unwrap_or(now_ns + TIMEOUT_NS),
         };
+        if restart_deadline_ns.is_some() {
+            self.interest_checks.awaiting_streams.push(held);
+            return true;
+        }
         self.interest_checks.last_id += 1;
         let id = self.interest_checks.last_id;
         self.interest_checks.waiting.insert(id, held);

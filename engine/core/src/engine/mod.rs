@@ -37,6 +37,7 @@ mod rate_limits;
 mod remote_interest;
 mod restricted_reads;
 mod rights;
+mod role_restarts;
 mod server_input;
 mod service_imports;
 mod sites;
@@ -86,6 +87,7 @@ pub struct Engine {
     evictions: lame_duck::Evictions,
     awaited_streams: new_streams::AwaitedStreams,
     interest_checks: interest_checks::InterestChecks,
+    streams_state: role_restarts::StreamsState,
     /// Connections whose paused input may continue.
     resumed: Vec<u64>,
     holds: Holds,
@@ -133,6 +135,7 @@ impl Engine {
             evictions: Default::default(),
             awaited_streams: Default::default(),
             interest_checks: Default::default(),
+            streams_state: Default::default(),
             resumed: Vec::new(),
             holds: Holds::default(),
             rates: Default::default(),

@@ -2,6 +2,7 @@
 
 use crate::engine::client_input::FeedResult;
 use crate::engine::rate_limits::is_exempt;
+use crate::engine::role_restarts::STREAMS_CONTROL;
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::tracing::may_be_traced;
 use crate::engine::Engine;
@@ -114,6 +115,7 @@ impl Engine {
                 self.handle_parse_error(slot, ParseError::UnknownOperation, line)
             }
             Frame::Control(line) if line.starts_with(CONTROL_PREFIX) => self.handle_trace_control(slot, line, now_ns),
+            Frame::Control(line) if line.starts_with(STREAMS_CONTROL) => self.handle_streams_control(slot, line),
             Frame::Control(line) if kind == ConnKind::JetStream => {
                 if let Some(draining) = self.jetstream.handle_control(&mut self.conns, slot, line, now_ns) {
                     self.drain_interest(slot, draining.account, draining.subject);
