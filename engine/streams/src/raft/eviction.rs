@@ -35,7 +35,19 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Starts a new segment and schedules all existing ones for eviction.
     pub fn flush_wal(&mut self, now_ns: u64) {
-        self.eviction.flushed_to = self.wal.rotate(now_ns);
+        let last = self.wal.rotate(now_ns);
+        self.begin_flush(last, now_ns);
+    }
+
+    /// Like `flush_wal`, but returns false and leaves the WAL as it is if the disk has no space for a new segment.
+    pub fn flush_wal_if_possible(&mut self, now_ns: u64) -> bool {
+        let Some(last) = self.wal.rotate_if_possible(now_ns) else { return false };
+        self.begin_flush(last, now_ns);
+        true
+    }
+
+    fn begin_flush(&mut self, last_segment: u64, now_ns: u64) {
+        self.eviction.flushed_to = last_segment;
         // Followers get time to fetch the latest entries, which spares them a snapshot.
         self.eviction.due_ns = now_ns + RETRY_NS;
     }

@@ -121,6 +121,19 @@ fn write_is_retried_after_full_disk() {
 }
 
 #[test]
+fn rotation_without_space_leaves_the_segment_writable() {
+    let files = MemoryFiles::default();
+    let mut wal = wal_with_records(&files, 3);
+    files.set_no_space_for_segments(true);
+    assert_eq!(wal.rotate_if_possible(10), None);
+    let current = write(&mut wal, 4, 10).unwrap().segment;
+    files.set_no_space_for_segments(false);
+    assert_eq!(wal.rotate_if_possible(20), Some(current));
+    assert!(write(&mut wal, 5, 20).unwrap().segment > current);
+    assert_eq!(open(&files).1.indexes, [1, 2, 3, 4, 5]);
+}
+
+#[test]
 fn unreferenced_segments_are_removed() {
     let files = MemoryFiles::default();
     let mut wal = wal_with_records(&files, 0);

@@ -385,13 +385,7 @@ impl<F: WalFiles> Wal<F> {
         if self.preallocated.is_some_and(|(_, capacity)| capacity < needed) {
             self.preallocated.take().into_iter().for_each(|(number, _)| self.files.remove(number));
         }
-        if let Err(fault) = self.preallocate(needed.max(self.segment_bytes)) {
-            let small = needed + RESERVE_HEADROOM_BYTES;
-            if fault != FileError::Full || !self.files.release_reserve(small) {
-                return Err(fault);
-            }
-            self.preallocate(small)?;
-        }
+        self.preallocate_for(needed)?;
         let Some((number, capacity)) = self.preallocated else { return Err(FileError::Full) };
         if self.durable_end < self.end {
             let last = self.segments.back().map_or(0, |segment| segment.number);
@@ -434,6 +428,16 @@ impl<F: WalFiles> Wal<F> {
         (self.markers_written, self.marked) = (0, PREAMBLE_BYTES as u32);
         (self.closed, self.rotate_pending) = (false, false);
         Ok(())
+    }
+
+    /// Creates the next segment. On a full disk it comes from the reserve, and is little larger than `needed`.
+    fn preallocate_for(&mut self, needed: u64) -> Result<(), FileError> {
+        let Err(fault) = self.preallocate(needed.max(self.segment_bytes)) else { return Ok(()) };
+        let small = needed + RESERVE_HEADROOM_BYTES;
+        if fault != FileError::Full || !self.files.release_reserve(small) {
+            return Err(fault);
+        }
+        self.preallocate(small)
     }
 
     fn preallocate(&mut self, capacity: u64) -> Result<(), FileError> {
@@ -591,6 +595,18 @@ impl<F: WalFiles> Wal<F> {
         self.preallocated.take().into_iter().for_each(|(number, _)| self.files.remove(number));
         self.rotate_pending = true;
         self.before_newest(0).unwrap_or(0)
+    }
+
+    /// Like `rotate`, but returns `None` if the disk has no space for another segment. Writes then go on in the current
+    /// one, whose space is allocated, instead of failing.
+    pub fn rotate_if_possible(&mut self, now_ns: u64) -> Option<u64> {
+        let was_pending = self.rotate_pending;
+        let current = self.rotate(now_ns);
+        if self.preallocate_for(PREAMBLE_BYTES as u64) == Err(FileError::Full) {
+            self.rotate_pending = was_pending;
+            return None;
+        }
+        Some(current)
     }
 
     /// Returns the last segment in the unreferenced prefix of the WAL, as far as one step may remove it.

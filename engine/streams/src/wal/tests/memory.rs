@@ -15,6 +15,8 @@ pub(crate) struct MemoryFiles {
     pub payloads: Arc<Mutex<BTreeMap<PayloadFileName, Vec<u8>>>>,
     /// Makes all writes fail with `FileError::Full`.
     pub full: Arc<Mutex<bool>>,
+    /// Makes only the creation of segments fail, as on a disk that has allocated the existing ones.
+    pub no_space_for_segments: Arc<Mutex<bool>>,
     pub syncs: Arc<Mutex<usize>>,
     /// The recorded extent, if one is kept.
     pub extent: Option<Arc<Mutex<Option<WalExtent>>>>,
@@ -51,6 +53,10 @@ impl MemoryFiles {
         *self.full.lock().unwrap() = full;
     }
 
+    pub fn set_no_space_for_segments(&self, no_space: bool) {
+        *self.no_space_for_segments.lock().unwrap() = no_space;
+    }
+
     pub fn syncs(&self) -> usize {
         *self.syncs.lock().unwrap()
     }
@@ -66,6 +72,9 @@ impl MemoryFiles {
 
 impl WalFiles for MemoryFiles {
     fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError> {
+        if *self.no_space_for_segments.lock().unwrap() {
+            return Err(FileError::Full);
+        }
         self.check()?;
         self.files.lock().unwrap().insert(segment, vec![0; bytes as usize]);
         Ok(())
