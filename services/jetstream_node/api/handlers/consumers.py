@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from natsfleet.jetstream_node.api.handlers import bodies
+from natsfleet.jetstream_node.api.handlers.listings import Listings
 from natsfleet.jetstream_node.api.handlers.metadata_check import MetadataCheck, UnknownTargetError
 from natsfleet.jetstream_node.api.handlers.request import Payload, Request, WithHeaders
 from natsfleet.jetstream_node.api.handlers.responses import (
@@ -18,7 +19,6 @@ from natsfleet.jetstream_node.api.handlers.responses import (
     ConsumerPage,
     Empty,
     Success,
-    paginate,
 )
 from natsfleet.jetstream_node.consumers import sourcing, validation
 from natsfleet.jetstream_node.consumers.confinement import is_confined, set_confined
@@ -92,6 +92,7 @@ class ConsumerHandlers:
         self._capacity = capacity
         self._metadata = metadata
         self._settings = settings
+        self._listings = Listings()
 
     async def create(self, request: Request) -> WithHeaders:
         """Create or update a consumer. The subject may carry its name and filter subject."""
@@ -279,10 +280,11 @@ class ConsumerHandlers:
     async def names(self, request: Request) -> ConsumerPage:
         """Return a page of a stream's consumer names."""
         params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
-        paging, names = paginate(
-            self._lifecycle.consumer_index(request.stream()).visible_names(), params.offset, limit=NAMES_PAGE
-        )
-        return ConsumerPage(*astuple(paging), consumers=names)
+        stream = request.stream()
+        names = self._lifecycle.consumer_index(stream).visible_names()
+        page = self._listings.open_page(request, names, scope=stream.name, offset=params.offset, limit=NAMES_PAGE)
+        paging = self._listings.close_page(page, sent=len(page.names), now_ns=request.now_ns)
+        return ConsumerPage(*astuple(paging), consumers=page.names)
 
     async def list(self, request: Request) -> ConsumerPage:
         """Return a page of consumer info for a stream."""
@@ -293,7 +295,9 @@ class ConsumerHandlers:
         stream = request.stream()
         # Keep a reference: the registry drops the consumers if leadership is lost during the awaits below.
         consumers = stream.consumers
-        paging, names = paginate(self._lifecycle.consumer_index(stream).visible_names(), params.offset, limit=LIST_PAGE)
+        visible = self._lifecycle.consumer_index(stream).visible_names()
+        page = self._listings.open_page(request, visible, scope=stream.name, offset=params.offset, limit=LIST_PAGE)
+        names = page.names
         result = await self._store.query(stream.group, queries.Consumers(names)) if names else []
         views = {view.name: view for view in result}
         cluster = await self._info_builder.cluster_info(stream) if views else None
@@ -305,6 +309,7 @@ class ConsumerHandlers:
             for name in names
             if name in views and name in consumers
         ]
+        paging = self._listings.close_page(page, sent=len(infos), now_ns=request.now_ns)
         return ConsumerPage(*astuple(paging), consumers=infos)
 
     async def info(self, request: Request) -> ConsumerInfo:
