@@ -29,6 +29,7 @@ from natsfleet.jetstream_node.streams.staging import encode_engine_config, is_en
 from natsfleet.shared.engine import commands, queries
 from natsfleet.shared.engine.operations import (
     Assign,
+    ForgetStream,
     GroupStatus,
     LastMessageTime,
     Quarantine,
@@ -429,6 +430,8 @@ class Reconciler:
                 return
             if reason:
                 await self._store.operate(Quarantine(group, reason))
+            if assignment is not None:
+                self._store.operate_nowait(ForgetStream(group))
             await self._store.operate(RemoveStream(group))
             self._unverified.discard(group)
             replica.on_disk = replica.is_open = replica.is_readable = False

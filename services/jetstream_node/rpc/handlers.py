@@ -16,6 +16,7 @@ from natsfleet.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from natsfleet.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from natsfleet.jetstream_node.replicas.swaps import Swaps
 from natsfleet.jetstream_node.rpc import messages
+from natsfleet.jetstream_node.rpc.mqtt_copies import erase_copies, find_payload
 from natsfleet.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
 from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
 from natsfleet.jetstream_node.schema.info import StreamInfo
@@ -30,6 +31,7 @@ from natsfleet.shared.engine.operations import (
     GroupStatuses,
     Inspect,
     IsErased,
+    IsForgotten,
     Status,
     StreamSizes,
     StreamStates,
@@ -40,9 +42,6 @@ from natsfleet.shared.wire.times import rfc3339
 
 LIMITS_COMMIT_S: Final = 3.0
 """A consumer waits this long for new `consumer_limits`, so its client still gets an answer within five seconds."""
-ERASURE_WAIT_S: Final = 1.0
-"""How long a node waits for an erasure before it says that it has not finished."""
-ERASURE_POLL_S: Final = 0.03
 _PROBLEMS_OF_CONTENT: Final = ("damaged", "read_errors", "stopped")
 
 
@@ -84,13 +83,11 @@ class RpcHandlers:
         voting = {group for group, status in statuses.items() if status.is_voter}
         return frozenset(group for group in voting if problems.get(group) not in _PROBLEMS_OF_CONTENT)
 
-    async def wait_erased(self, erasure: messages.Erasure) -> bool:
-        """Return whether no file of this node has the deleted messages, after a short wait for that."""
-        with trio.move_on_after(ERASURE_WAIT_S):
-            while not await self._store.operate(IsErased(erasure.group, erasure.index)):
-                await trio.sleep(ERASURE_POLL_S)
-            return True
-        return False
+    async def is_erased(self, erasure: messages.Erasure, *, is_host: bool) -> bool:
+        """Return whether neither this node's replica, if it is a host, nor its WAL has the deleted messages."""
+        if is_host:
+            return await self._store.operate(IsErased(erasure.group, erasure.index))
+        return await self._store.operate(IsForgotten(erasure.group))
 
     def find_quarantined(self, group: int) -> str:
         """Return a quarantined path of this node that may hold a group's messages, or an empty string."""
@@ -156,6 +153,10 @@ class RpcHandlers:
             case messages.BeginSwap():
                 await self._swaps.begin(*registered)
                 return None
+            case messages.FindPayload():
+                return await find_payload(self._store, stream, call)
+            case messages.EraseCopies():
+                return await erase_copies(self._store, stream, call)
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)
             case messages.GetUsage():

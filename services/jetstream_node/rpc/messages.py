@@ -114,6 +114,12 @@ class Committed(Struct, frozen=True):
     index: int
 
 
+class Sequences(Struct, frozen=True):
+    """The result of `FindPayload`."""
+
+    seqs: list[int]
+
+
 class GetInfo(Rpc[StreamInfo], frozen=True, tag="describe"):
     """Get stream info in API format."""
 
@@ -170,6 +176,29 @@ class MarkEmptied(Rpc[object], frozen=True, tag="emptied"):
 
 class BeginSwap(Rpc[object], frozen=True, tag="swap"):
     """Have the stream leave its publishes to its staged replacement, and answer those that it has taken."""
+
+
+class FindPayload(Rpc[Sequences], frozen=True, tag="find"):
+    """Find the messages with a payload among those that were stored between two times."""
+
+    is_retryable = False
+    may_take_long = True
+
+    subjects: list[str]
+    """Literal subjects, or filters if `has_filters` is set."""
+    has_filters: bool
+    digest: str
+    start_ns: int
+    end_ns: int
+
+
+class EraseCopies(Rpc[Erasure], frozen=True, tag="erase"):
+    """Securely delete these messages of an MQTT stream, and all that it has removed earlier."""
+
+    is_retryable = False
+    may_take_long = True
+
+    seqs: list[int]
 
 
 class Commit(Rpc[Committed], frozen=True, tag="commit"):
@@ -238,6 +267,8 @@ def decode_call(call: object) -> Rpc[Any]:
             | LoadMessages
             | MarkEmptied
             | BeginSwap
+            | FindPayload
+            | EraseCopies
             | Commit,
         )
     except ValueError:

@@ -274,7 +274,7 @@ class PeerRpc:
             )
 
     async def wait_erased(self, erasure: Erasure) -> bool:
-        """Wait until no online host of a stream has its securely deleted messages in a file. Return False on a timeout."""
+        """Wait until no online node has a stream's securely deleted messages in a file. Return False on a timeout."""
         with trio.move_on_after(ERASURE_TIMEOUT_S):
             await self._poll_erased(erasure)
             return True
@@ -289,7 +289,9 @@ class PeerRpc:
     async def _poll_erased(self, erasure: Erasure) -> None:
         finished: set[int] = set()
         while (assignment := self._meta.machine.by_group.get(erasure.group)) is not None:
-            waiting = {host for host in assignment.hosts if self._nodes.is_online(host)} - finished
+            # Any node may have had a replica.
+            nodes = {*assignment.hosts, *self._meta.machine.nodes}
+            waiting = set(filter(self._nodes.is_online, nodes)) - finished
             if not waiting:
                 return
             if self._file.node_id not in waiting:

@@ -42,6 +42,9 @@ TIMEOUT_S: Final = 4.0
 """Time to wait for a leader. Clients time out after 5 s."""
 BUSY_INTERVAL_S: Final = 1.0
 IN_FLIGHT_MAX: Final = 10_000
+ERASURE_WAIT_S: Final = 1.0
+"""How long a node waits for an erasure before it says that it has not finished."""
+ERASURE_POLL_S: Final = 0.03
 
 
 class RpcServer:
@@ -158,7 +161,16 @@ class RpcServer:
         return IntactReplicas(self._leaders.local_id, await self._handlers.find_intact(groups))
 
     async def wait_erased(self, erasure: Erasure) -> bool:
-        return await self._handlers.wait_erased(erasure)
+        """Return whether no file of this node has the deleted messages, after a short wait for that."""
+        with trio.move_on_after(ERASURE_WAIT_S):
+            while (assignment := self._meta.machine.by_group.get(erasure.group)) is not None:
+                # The files of a former replica have to be gone.
+                await self._reconciler.wait_removed([erasure.group])
+                if await self._handlers.is_erased(erasure, is_host=self._leaders.local_id in assignment.hosts):
+                    break
+                await trio.sleep(ERASURE_POLL_S)
+            return True
+        return False
 
     def find_quarantined(self, group: int) -> QuarantinedFile | None:
         path = self._handlers.find_quarantined(group)

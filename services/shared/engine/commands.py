@@ -39,7 +39,9 @@ class Purge(Command[PurgeResult], frozen=True):
 
 
 class DeleteMessage(Command[None], frozen=True):
-    """Removes one message, and overwrites it unless `no_erase` is set."""
+    """Removes one message, and overwrites it unless `no_erase` is set. An MQTT stream then also erases the messages that
+    it has removed earlier, even if it has none with this sequence.
+    """
 
     seq: int
     no_erase: bool = False

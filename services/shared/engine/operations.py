@@ -646,6 +646,18 @@ class IsErased(Operation[bool], frozen=True):
     index: int
 
 
+class ForgetStream(Operation[None], frozen=True):
+    """Has the WAL purged of a stream that goes on at other nodes. The caller must then remove the stream."""
+
+    group: int
+
+
+class IsForgotten(Operation[bool], frozen=True):
+    """Gets whether the WAL has no entry of a stream that is on other nodes, and starts to purge it if it may."""
+
+    group: int
+
+
 class DiskWaits(Operation[DiskWaitTotals], frozen=True):
     """Gets how long background reads and writes have waited for a thread."""
 

@@ -244,6 +244,14 @@ pub enum Operation {
         group: u32,
         index: u64,
     },
+    /// Has the WAL purged of a stream that goes on at other nodes. The caller must then remove the stream.
+    ForgetStream {
+        group: u32,
+    },
+    /// Gets whether the WAL has no entry of a stream that is on other nodes, and starts to purge it if it may.
+    IsForgotten {
+        group: u32,
+    },
     /// Gets how long background reads and writes have waited for a thread.
     DiskWaits {},
     /// Gets the bytes in this node's replicas, by each account that has any.
@@ -278,6 +286,7 @@ pub enum OperationReply {
     LastMessageTime(i64),
     IsClockChecked(bool),
     IsErased(bool),
+    IsForgotten(bool),
     DiskWaits(DiskWaitTotals),
     LocalUsage(BTreeMap<u32, StoredBytes>),
     StreamSizes(BTreeMap<u32, u64>),

@@ -47,6 +47,8 @@ const ERASING_NS_MIN: u64 = 20_000_000;
 const ERASING_AGE_DIVISOR: u64 = 8;
 /// Bytes released from the reserve for a checkpoint that will free space or advance a secure delete.
 const RELEASED_BYTES: u64 = 2 << 20;
+/// The WAL has released the entries up to this index only when their group is gone.
+const ALL_ENTRIES: u64 = u64::MAX;
 
 /// How many checkpoints a stream writes in a row. It takes two to release all of its WAL entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,6 +88,8 @@ pub(crate) struct Checkpoints {
     marker: PathBuf,
     is_marked: bool,
     must_flush: bool,
+    /// A flush has been asked for that removes what earlier runs have left of streams that have moved away.
+    forgets_earlier_runs: bool,
     is_flushing: bool,
     pub(super) rewrites: Rewrites,
     /// Another pass of `reclaim` is needed.
@@ -122,6 +126,7 @@ impl Checkpoints {
             marker,
             is_marked,
             must_flush: is_marked,
+            forgets_earlier_runs: false,
             is_flushing: false,
             rewrites: Rewrites::new(signals.clone()),
             must_reclaim: true,
@@ -152,6 +157,10 @@ impl Checkpoints {
     /// Resumes the rewrites and secure deletes of a newly opened stream. A secure delete that has only the WAL left is
     /// assumed to belong to it.
     pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64, is_erasing: bool) {
+        // The stream has returned before a pass has seen that its forgotten replica was gone.
+        if self.erased.get(&group) == Some(&ALL_ENTRIES) {
+            self.erased.insert(group, applied);
+        }
         if is_erasing || (self.is_marked && applied > 0) {
             self.erased.insert(group, applied);
             self.reclaim_soon();
@@ -171,9 +180,35 @@ impl Checkpoints {
     /// Returns whether a replica has applied `index`, and no file has a message that it has securely deleted.
     pub(crate) fn is_erased(&self, replicas: &Replicas, group: u32, index: u64) -> bool {
         let Some(stream) = replicas.get(group).map(Replica::stream) else { return false };
-        let is_in_wal =
-            self.erased.contains_key(&group) || self.awaiting_flush.contains(&group) || self.in_flush.contains(&group);
-        stream.applied() >= index && !stream.store().is_erasing() && !is_in_wal
+        stream.applied() >= index && !stream.store().is_erasing() && !self.is_in_wal(group)
+    }
+
+    fn is_in_wal(&self, group: u32) -> bool {
+        self.erased.contains_key(&group) || self.awaiting_flush.contains(&group) || self.in_flush.contains(&group)
+    }
+
+    /// Returns whether an erasure is unfinished, which may be one of an earlier run.
+    pub(crate) fn is_marked(&self) -> bool {
+        self.is_marked
+    }
+
+    /// Purges all entries of a stream from the WAL once its replica has been removed. Its later secure deletes will not
+    /// reach this node.
+    pub(crate) fn forget(&mut self, group: u32) {
+        self.erased.insert(group, ALL_ENTRIES);
+        self.mark();
+        self.reclaim_soon();
+    }
+
+    /// Returns whether the WAL has no entry of a stream that is on other nodes. Release 1.2.0 purges none, and nothing
+    /// records which it has left. The first call therefore starts a flush, which is listed under the meta group.
+    pub(crate) fn poll_forgotten(&mut self, raft: &Raft, group: u32) -> bool {
+        if !self.forgets_earlier_runs {
+            self.forgets_earlier_runs = true;
+            self.awaiting_flush.insert(META);
+            self.hasten_reclaim();
+        }
+        raft.status(group, self.clock.elapsed_ns()).is_none() && !self.is_in_wal(group) && !self.is_in_wal(META)
     }
 
     /// Has a stream searched for blocks to compact or compress.
@@ -357,15 +392,19 @@ impl Checkpoints {
         if !self.is_flushing && !raft.files().is_removing() {
             self.in_flush.clear();
         }
-        if !self.is_flushing && (std::mem::take(&mut self.must_flush) || is_oversized) {
+        if !self.is_flushing && (self.must_flush || is_oversized) {
             raft.files().set_recycling(false);
-            raft.flush_wal(now_ns);
-            self.is_flushing = true;
-            self.in_flush.append(&mut self.awaiting_flush);
+            if raft.flush_wal_if_possible(now_ns) {
+                self.must_flush = false;
+                self.is_flushing = true;
+                self.in_flush.append(&mut self.awaiting_flush);
+            }
         }
         raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
-        let is_wal_erasing =
-            self.is_flushing || !self.in_flush.is_empty() || self.is_marked && raft.files().is_removing();
+        let is_wal_erasing = self.must_flush
+            || self.is_flushing
+            || !self.in_flush.is_empty()
+            || self.is_marked && raft.files().is_removing();
         self.must_reclaim = is_wal_erasing || !self.queued.is_empty();
         self.signals.raise(Event::Queued(Queue::Checkpoints));
         if self.is_marked && !is_wal_erasing && self.erased.is_empty() && all_open {

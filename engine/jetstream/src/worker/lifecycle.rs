@@ -176,6 +176,9 @@ impl Lifecycle {
         }
         let (stored, applied) = (applied, if has_peers { applied } else { applied.max(compacted) });
         stream.begin_replay(logged.as_ref().map_or(0, |view| view.last));
+        if checkpoints.is_marked() {
+            stream.erase_removed_mqtt_copies();
+        }
         let is_erasing = stream.store().is_erasing();
         replicas.insert(group, Replica::new(stream));
         self.recovered.remove(&group);

@@ -277,6 +277,10 @@ impl StreamWorker {
             Operation::IsErased { group, index } => {
                 return reply(OperationReply::IsErased(self.checkpoints.is_erased(&self.replicas, group, index)))
             }
+            Operation::ForgetStream { group } => self.checkpoints.forget(group),
+            Operation::IsForgotten { group } => {
+                return reply(OperationReply::IsForgotten(self.checkpoints.poll_forgotten(&self.raft, group)))
+            }
             Operation::DiskWaits {} => return reply(OperationReply::DiskWaits(disk_waits())),
             Operation::LocalUsage {} => {
                 return reply(OperationReply::LocalUsage(self.replicas.quotas().local_usage().collect()))

@@ -22,7 +22,8 @@ pub enum Command {
         #[serde(default)]
         keep: u64,
     },
-    /// Removes one message, and overwrites it unless `no_erase` is set.
+    /// Removes one message, and overwrites it unless `no_erase` is set. An MQTT stream then also erases the messages that
+    /// it has removed earlier, even if it has none with this sequence.
     DeleteMessage {
         seq: u64,
         #[serde(default)]

@@ -335,6 +335,12 @@ impl<B: BlockStorage> Contents<B> {
         true
     }
 
+    /// Rids the blocks and the WAL of all messages that have been removed so far.
+    pub(crate) fn erase_removed(&mut self) {
+        self.store.start_sweep();
+        self.has_erased = true;
+    }
+
     pub(crate) fn delete(&mut self, seq: u64, ctx: &mut StreamContext<'_>) -> bool {
         self.remove(seq, DELETED, ctx)
     }

@@ -280,6 +280,7 @@ impl<B: BlockStorage> Store<B> {
             writes.removal_error.into_iter().for_each(|error| self.report(format!("{error}; this is retried")));
         }
         self.rewrites.skipped.clear();
+        self.review_sweep();
         Ok(())
     }
 }

@@ -47,11 +47,15 @@ impl Compaction {
 
 impl<B: BlockStorage> Store<B> {
     pub(super) fn plan_compaction(&mut self, spares_oldest: bool) -> Option<Task> {
+        self.seal_for_sweep();
         // The block that was active before a restart may have no messages.
         while let Some(at) = self.segments.range(..self.sealed_count()).position(|segment| segment.live == 0) {
             self.trim_segment(at);
         }
-        let run = self.find_compaction_range(usize::from(spares_oldest))?;
+        let run = match self.find_swept_block() {
+            Some(at) => at..at + 1,
+            None => self.find_compaction_range(usize::from(spares_oldest))?,
+        };
         let sources = self.segments.range(run).map(|segment| self.source(segment)).collect::<Option<_>>()?;
         self.next_block += 1;
         Some(Task::Compact(Compaction { block: self.next_block - 1, sources, first_time_ns: None }))
@@ -76,7 +80,7 @@ impl<B: BlockStorage> Store<B> {
         true
     }
 
-    fn can_compact(&self, segment: &Segment) -> bool {
+    pub(super) fn can_compact(&self, segment: &Segment) -> bool {
         self.can_rewrite(segment) && !self.captures.iter().any(|capture| capture.needs(segment))
     }
 

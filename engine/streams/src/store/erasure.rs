@@ -125,9 +125,9 @@ impl<B: BlockStorage> Store<B> {
         self.remove(seq)
     }
 
-    /// Returns whether a securely deleted message waits to be overwritten.
+    /// Returns whether a securely deleted message waits to be overwritten, or a [sweep](super::sweep) is unfinished.
     pub fn is_erasing(&self) -> bool {
-        !self.erasures.by_block.is_empty()
+        !self.erasures.by_block.is_empty() || self.sweep.is_some()
     }
 
     /// Returns the uncompressed size of a block if a rewrite can erase in it.

@@ -54,6 +54,7 @@ mod subject_order;
 mod subject_table;
 mod subjects;
 mod summary;
+mod sweep;
 mod tail;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -199,6 +200,7 @@ pub struct Store<B: BlockStorage> {
     /// The [stale records](erasure) after the end of a block, by block.
     stale_records: BTreeMap<u64, Range<u64>>,
     erasures: Erasures,
+    sweep: Option<Box<sweep::Sweep>>,
     rewrites: Rewrites,
     /// Files awaiting deletion, with the checkpoint count at which they became obsolete.
     obsolete: Vec<(FileName, u64)>,
@@ -262,6 +264,7 @@ impl<B: BlockStorage> Store<B> {
             compressed: BTreeSet::new(),
             stale_records: BTreeMap::new(),
             erasures: Erasures::default(),
+            sweep: None,
             rewrites: Rewrites::default(),
             obsolete: Vec::new(),
             has_removal_error: false,

@@ -168,6 +168,11 @@ impl<B: BlockStorage> Stream<B> {
     pub(super) fn apply_command(&mut self, record: CommandRecord, out: &mut Effects) {
         let is_awaited = !self.confirm_early(&record) && record.process_id == self.env.setup().process_id;
         let completeness = self.check_complete();
+        let is_secure_delete =
+            matches!(record.command, CommandV1::DeleteMessage(DeleteMessage { no_erase: false, .. }));
+        if is_secure_delete {
+            self.erase_removed_mqtt_copies();
+        }
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
         if !matches!(record.command, CommandV1::CreateConsumer(_) | CommandV1::SetState(_) | CommandV1::EndBatch(_)) {
             contents.forget_checked();
@@ -222,6 +227,14 @@ impl<B: BlockStorage> Stream<B> {
         };
         if is_awaited {
             out.responses.push((record.request_id, response));
+        }
+    }
+
+    /// In an MQTT stream, erases all messages that have been removed. Those are copies of users' messages, which
+    /// subscribers have acknowledged or later ones have replaced, so no sequence leads to them any more.
+    pub fn erase_removed_mqtt_copies(&mut self) {
+        if self.is_mqtt_stream() {
+            self.contents.erase_removed();
         }
     }
 

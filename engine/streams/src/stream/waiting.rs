@@ -78,7 +78,7 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
-    fn is_mqtt_stream(&self) -> bool {
+    pub(super) fn is_mqtt_stream(&self) -> bool {
         self.setup().name.starts_with("$MQTT_")
     }
 

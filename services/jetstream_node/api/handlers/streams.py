@@ -9,6 +9,7 @@ from msgspec.structs import astuple, replace
 
 from natsfleet.jetstream_node.api.handlers import bodies
 from natsfleet.jetstream_node.api.handlers.account_usage import AccountUsage, prepare_account_info
+from natsfleet.jetstream_node.api.handlers.listings import Listings
 from natsfleet.jetstream_node.api.handlers.request import BatchHandler, Request, SyncHandler
 from natsfleet.jetstream_node.api.handlers.responses import (
     LIST_PAGE,
@@ -18,8 +19,8 @@ from natsfleet.jetstream_node.api.handlers.responses import (
     Purged,
     StreamPage,
     Success,
-    paginate,
 )
+from natsfleet.jetstream_node.api.handlers.secure_deletes import SecureDeletes
 from natsfleet.jetstream_node.api.handlers.staged_streams import StagedStreams, parse_activation
 from natsfleet.jetstream_node.api.handlers.usage_collector import UsageCollector
 from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
@@ -42,7 +43,7 @@ from natsfleet.jetstream_node.streams.settings import NodeSettings
 from natsfleet.jetstream_node.streams.sources import list_sources
 from natsfleet.jetstream_node.streams.staging import is_staged
 from natsfleet.shared.engine import queries
-from natsfleet.shared.engine.operations import ConfirmLeadership, GroupStatus
+from natsfleet.shared.engine.operations import ConfirmLeadership
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 NAMED_MISSING_MAX: Final = 10
@@ -91,6 +92,8 @@ class StreamHandlers:
         self._capacity = capacity
         self._settings = settings
         self._usage = UsageCollector(store, rpc)
+        self._listings = Listings()
+        self._secure_deletes = SecureDeletes(store, rpc)
         self.account_info: Final = BatchHandler(self._prepare_account_info, self._prepare_local_account_info)
 
     async def _prepare_account_info(self, requests: Sequence[Request]) -> SyncHandler:
@@ -251,15 +254,17 @@ class StreamHandlers:
         """Return a page of stream names, optionally filtered by subject."""
         params = decode_optional(request.body, bodies.StreamNames, strict=self._settings.options.strict)
         results = request.account.stream_names(params.subject)
-        paging, names = paginate(results, params.offset, limit=NAMES_PAGE)
-        is_null = not (names if self._settings.standalone else results)
-        return StreamPage(*astuple(paging), streams=None if is_null else names)
+        page = self._listings.open_page(request, results, scope=params.subject, offset=params.offset, limit=NAMES_PAGE)
+        paging = self._listings.close_page(page, sent=len(page.names), now_ns=request.now_ns)
+        is_null = not (page.names if self._settings.standalone else results)
+        return StreamPage(*astuple(paging), streams=None if is_null else page.names)
 
     async def list(self, request: Request) -> StreamPage:
         """Return a page of stream info, optionally filtered by subject. It fails unless each stream's leader answers."""
         params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
-        paging, names = paginate(request.account.stream_names(params.subject), params.offset, limit=LIST_PAGE)
-        streams = [request.account.streams[name] for name in names]
+        names = request.account.stream_names(params.subject)
+        page = self._listings.open_page(request, names, scope=params.subject, offset=params.offset, limit=LIST_PAGE)
+        streams = [request.account.streams[name] for name in page.names]
         results = await self._rpc.call_leaders(
             [stream.group for stream in streams],
             messages.GetInfo(request.now, versions=False),
@@ -268,11 +273,11 @@ class StreamHandlers:
         infos = [results[stream.group] for stream in streams if stream.group in results]
         silent = [stream for stream in streams if stream.group not in results]
         missing = [stream for stream in silent if request.account.streams.get(stream.name) is stream]
-        deleted_count = len(silent) - len(missing)
-        page = StreamPage(paging.total - deleted_count, paging.offset, paging.limit, streams=infos)
+        paging = self._listings.close_page(page, sent=len(infos) + len(missing), now_ns=request.now_ns)
+        response = StreamPage(*astuple(paging), streams=infos)
         if missing:
-            raise self._describe_missing(page, missing)
-        return page
+            raise self._describe_missing(response, missing)
+        return response
 
     def _describe_missing(self, page: StreamPage, missing: Sequence[Stream]) -> IncompletePageError:
         is_offline = any(map(self._info_builder.is_offline, missing))
@@ -353,6 +358,9 @@ class StreamHandlers:
         if stream.config.deny_delete:
             raise ApiError(ErrorCode.MESSAGE_DELETE_FAILED, "message delete not permitted")
         await self._refuse_converging_mirror(stream, ErrorCode.MESSAGE_DELETE_FAILED)
+        mqtt_message = None
+        if not params.no_erase:
+            mqtt_message = await self._secure_deletes.read_mqtt_message(request.account, stream, params.seq)
         try:
             await self._store.execute(stream.group, params.to_call())
         except ApiError as error:
@@ -360,7 +368,7 @@ class StreamHandlers:
             raise
         if not params.no_erase:
             request.unlock()
-            await self._wait_erased(stream)
+            await self._secure_deletes.finish(request.account, stream, mqtt_message)
         return Success()
 
     async def _refuse_converging_mirror(self, stream: Stream, code: ErrorCode) -> None:
@@ -371,19 +379,3 @@ class StreamHandlers:
         views = await self._store.query(stream.group, queries.Sources())
         if any(view.removals and view.has_history for view in views):
             raise ApiError(code, f"the stream mirrors the bucket {mirror.name}, so remove the messages there")
-
-    async def _wait_erased(self, stream: Stream) -> None:
-        """Raise ApiError if a file may still have a message that was securely deleted."""
-        status = await self._store.operate(GroupStatus(stream.group))
-        if not await self._rpc.wait_erased(messages.Erasure(stream.group, status.applied)):
-            raise ApiError(
-                ErrorCode.MESSAGE_DELETE_FAILED,
-                "the message is deleted, but a file still has it; the server goes on erasing it",
-            )
-        # Those files are damaged or have another history, so the message cannot be found in them by its sequence.
-        if quarantined := await self._rpc.find_quarantined(stream.group):
-            raise ApiError(
-                ErrorCode.MESSAGE_DELETE_FAILED,
-                f"the message is deleted, but quarantined files may still have it, such as {', '.join(quarantined)}; "
-                "export what you need from them, and delete them",
-            )
