@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from natsfleet.testing.configuration import format_cluster_block
 from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -37,9 +38,7 @@ def cluster_config(
     *, name: str = "C", routes: tuple[int, ...] = (), more: str = "", listen: str = "127.0.0.1:-1"
 ) -> str:
     """Return a `cluster` block that listens on a free port and has routes to the given ports."""
-    urls = ", ".join(f'"nats://127.0.0.1:{port}"' for port in routes)
-    named = f"name: {name}, " if name else ""
-    return f'cluster {{ {named}listen: "{listen}", routes: [{urls}]\n{more} }}\n'
+    return format_cluster_block(name=name, listen=listen, routes=[f"127.0.0.1:{port}" for port in routes], more=more)
 
 
 @asynccontextmanager

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
 from collections.abc import AsyncIterator, Collection, Generator, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from natsfleet.testing.configuration import format_cluster_block, node_names
+from natsfleet.testing.sessions import signal_sessions
 from tests.kit.deployments import Deployment, deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, jetstream_client, try_publish
@@ -136,9 +137,10 @@ class JetStreamCluster:
         return f"{store}{settings.more}\n{more}\n{tags}"
 
     def _cluster_block(self, name: str) -> str:
-        routes = ", ".join(f'"nats://{address}"' for address in self.routes.values())
         pings = FAST_PING_CONFIG if self.networks is not None else ""
-        return f'cluster {{ {pings}name: {self._settings.name}, listen: "{self.routes[name]}", routes: [{routes}] }}\n'
+        return format_cluster_block(
+            name=self._settings.name, listen=self.routes[name], routes=self.routes.values(), more=pings
+        )
 
     def _server_options(self, name: str) -> dict[str, Any]:
         options: dict[str, Any] = {"monitoring": self._settings.monitoring}
@@ -295,14 +297,8 @@ class JetStreamCluster:
             assert ack["seq"] == count + deleted + 1
 
 
-def node_names(count: int) -> list[str]:
-    return [f"n{number}" for number in range(1, count + 1)]
-
-
 def _signal(servers: Iterable[Server], signum: int) -> None:
-    for pid in [pid for server in servers for pid in server.descendants()]:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signum)
+    signal_sessions([server.pid for server in servers], signum)
 
 
 @asynccontextmanager

@@ -133,7 +133,7 @@ def import_roles() -> None:
     for name in PRELOADED_PACKAGES:
         package = import_module(name)
         for module in pkgutil.walk_packages(package.__path__, f"{name}."):
-            if not module.name.endswith("__main__"):
+            if not module.name.endswith("__main__") and not module.name.startswith("natsfleet.testing."):
                 import_module(module.name)
     for name in LAZY_IMPORTS:
         import_module(name)

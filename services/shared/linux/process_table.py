@@ -46,3 +46,51 @@ def list_open_files(pid: str, *, suffix: str) -> list[str]:
         with suppress(OSError):
             paths += [link] * os.readlink(link).endswith(suffix)
     return paths
+
+
+def find_output_path(pid: int) -> str:
+    """Return the file that is a process's standard output, or nothing if that cannot be read."""
+    try:
+        return os.readlink(f"/proc/{pid}/fd/1")
+    except OSError:
+        return ""
+
+
+def list_session(session: int) -> list[int]:
+    """Return the processes of a session that have not exited."""
+    members = []
+    for pid in list_pids():
+        with suppress(OSError):  # It has just exited.
+            if os.getsid(pid) == session and not _has_exited(pid):
+                members.append(pid)
+    return members
+
+
+def is_busy(pid: int) -> bool:
+    """Return whether a process is running, or is waiting for a core or for the disk."""
+    return _read_state(pid) in ("R", "D")
+
+
+def is_stopped(pid: int) -> bool:
+    """Return whether a signal has stopped a process."""
+    return _read_state(pid) in ("T", "t")
+
+
+def _has_exited(pid: int) -> bool:
+    """A process is a zombie once its main thread has ended, but it holds its ports and locks until the last one has."""
+    fields = _read_status(pid)
+    thread_count = int(fields[17])
+    return fields[0] in ("Z", "X") and thread_count <= 1
+
+
+def _read_state(pid: int) -> str:
+    try:
+        return _read_status(pid)[0]
+    except OSError:
+        return ""
+
+
+def _read_status(pid: int) -> list[str]:
+    """Return the fields of `/proc/PID/stat` that follow the name. Raise OSError."""
+    with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as stat:
+        return stat.read().rpartition(")")[2].split()
