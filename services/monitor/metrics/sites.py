@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from math import nan
 from typing import Final, NamedTuple
 
 from prometheus_client.metrics_core import Metric
 
-from natsfleet.monitor.metrics.exposition import gauge
+from natsfleet.monitor.metrics.exposition import Row, gauge
 from natsfleet.monitor.metrics.object_limit import ObjectLimit
 from natsfleet.shared.problems.site_checks import (
     AgedBacklog,
@@ -30,18 +31,27 @@ class _Gauge(NamedTuple):
     name: str
     help_text: str
     read: Callable[[SiteStatus, list[AgedBacklog]], float | None]
+    is_known: Callable[[EdgeSite], bool] = lambda _: True
+    """An unknown value is NaN, which makes a sum that contains it unknown too."""
 
 
 _STATUS_GAUGES: Final = (
     _Gauge("disk_total_bytes", "Size of a site's disk.", lambda status, _: status.disk_total_bytes or None),
     _Gauge(
         "disk_free_bytes",
-        "Free space on a site's disk.",
+        "Free space on a site's disk; NaN while the site is away.",
         lambda status, _: status.disk_free_bytes if status.disk_total_bytes else None,
+        lambda site: site.is_connected,
     ),
     _Gauge(
         "unsent_messages",
-        "Messages of a site that the hub has not stored, as last reported.",
+        "Messages of a site that the hub has not stored; NaN while the site is away or cannot count them.",
+        lambda status, _: status.unsent,
+        lambda site: site.is_counted,
+    ),
+    _Gauge(
+        "unsent_reported_messages",
+        "The unsent messages in a site's last status; a lower bound while their number is unknown.",
         lambda status, _: status.unsent,
     ),
     _Gauge(
@@ -54,7 +64,12 @@ _STATUS_GAUGES: Final = (
         "Largest share of a stream's max_age that an unsent message has reached.",
         lambda _, aged: max((each.share for each in aged), default=0),
     ),
-    _Gauge("problems", "Problems that a site reports about itself.", lambda status, _: status.problems_total),
+    _Gauge(
+        "problems",
+        "Problems that a site reports about itself; NaN while it is away.",
+        lambda status, _: status.problems_total,
+        lambda site: site.is_connected,
+    ),
 )
 
 
@@ -78,9 +93,10 @@ def collect_site_metrics(router: RouterReport, limit: ObjectLimit, now_s: float)
     yield gauge("natsfleet_site_info", "A site's version, once it is known; always 1.", versions)
     changes = [(row.labels, row.site.since_s) for row in rows]
     yield gauge("natsfleet_site_change_time_seconds", "Unix time at which a site connected or disconnected.", changes)
-    reported = [(row.labels, row.site.status, age_backlogs(row.site, now_s)) for row in rows if row.site.status]
+    reported = [(row, row.site.status, age_backlogs(row.site, now_s)) for row in rows if row.site.status]
     for each in _STATUS_GAUGES:
-        values = [
-            (labels, value) for labels, status, aged in reported if (value := each.read(status, aged)) is not None
-        ]
+        values = list[Row]()
+        for row, status, aged in reported:
+            if (value := each.read(status, aged)) is not None:
+                values.append((row.labels, value if each.is_known(row.site) else nan))
         yield gauge(f"natsfleet_site_{each.name}", each.help_text, values)

@@ -7,6 +7,7 @@ consumers are summed per stream and have no counters, because the sum would decr
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
+from math import nan
 from operator import attrgetter
 from typing import Final, TypeAlias
 
@@ -153,8 +154,8 @@ def _collect_streams(streams: Sequence[LabelledStream], sites: Container[str]) -
         "1 while a mirror or source receives messages or heartbeats from its origin.",
         connected,
     )
-    lags = [(labels, source.lag) for labels, source in sources]
-    yield gauge("natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)
+    lags = [(labels, nan if source.problem else source.lag) for labels, source in sources]
+    yield gauge("natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages; NaN while it is down.", lags)
 
 
 def _collect_consumers(

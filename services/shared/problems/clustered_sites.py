@@ -28,7 +28,7 @@ def _combine(members: Sequence[EdgeSite]) -> EdgeSite:
     return replace(
         min(members, key=lambda each: each.since_s),
         member="",
-        status=_combine_statuses(statuses) if statuses else None,
+        status=_combine_statuses(statuses, len(members)) if statuses else None,
         reported_s=reported_s,
         settings="; ".join(sorted({each.settings for each in members})),
         status_error=max(each.status_error for each in members),
@@ -43,7 +43,7 @@ def _advance(status: SiteStatus, elapsed_s: float) -> SiteStatus:
     return replace(status, backlogs=backlogs)
 
 
-def _combine_statuses(statuses: Sequence[SiteStatus]) -> SiteStatus:
+def _combine_statuses(statuses: Sequence[SiteStatus], member_count: int) -> SiteStatus:
     """The disk is the fullest one. Only its leader reports a stream, so the backlogs add up."""
     backlogs = [each for status in statuses for each in status.backlogs]
     backlogs.sort(key=_find_used_share, reverse=True)
@@ -51,7 +51,7 @@ def _combine_statuses(statuses: Sequence[SiteStatus]) -> SiteStatus:
     return replace(
         min(statuses, key=_find_free_share),
         unsent=sum(each.unsent for each in statuses),
-        is_counted=all(each.is_counted for each in statuses),
+        is_counted=len(statuses) == member_count and all(each.is_counted for each in statuses),
         backlogs=backlogs[:SITE_LISTED_MAX],
         problems=problems[:SITE_LISTED_MAX],
         problems_total=sum(each.problems_total for each in statuses),

@@ -158,6 +158,11 @@ class EdgeSite(msgspec.Struct, frozen=True, omit_defaults=True):
         """That of natsfleet, or else the version of nats-server that the connection has stated."""
         return self.status.version if self.status else self.nats_version and f"NATS {self.nats_version}"
 
+    @property
+    def is_counted(self) -> bool:
+        """Whether its status has all that the hub lacks now. A site that is away may have stored more since."""
+        return self.is_connected and not self.status_error and self.status is not None and self.status.is_counted
+
     def find_oldest_s(self, backlog: SiteBacklog) -> float | None:
         """Return when a stream's oldest unsent message was stored. A site that is away may have stored one at once."""
         if backlog.unsent:

@@ -53,7 +53,7 @@ async def test_backlog_on_a_slow_link_is_never_too_low_and_at_most_ten_seconds_o
                 await shop.publish("events.shop.sale", os.urandom(1000))
             started_s, truths, figure = trio.current_time(), {}, None
             while figure != 0 or trio.current_time() < started_s + 10:
-                figure, now_s = await read_gauge(fleet["n1"], "unsent_messages"), trio.current_time()
+                figure, now_s = await read_gauge(fleet["n1"], "unsent_reported_messages"), trio.current_time()
                 truths[now_s] = count - (await center.state("EVENTS_shop"))["messages"]
                 if earlier := [truth for at_s, truth in truths.items() if at_s <= now_s - 10]:
                     assert truths[now_s] <= figure <= 1.1 * earlier[-1]
