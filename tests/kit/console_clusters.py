@@ -76,9 +76,13 @@ class ConsoleCluster:
         """Yield the console of a healthy cluster. The test may leave nodes paused or killed."""
         cluster = self._cluster
         assert self._unused, "every account of the shared cluster has been used; add more to USERS"
+        previous = cluster.user
         cluster.user = self._unused.pop()
         await self._page.close_tabs()
         await self._heal()
+        if previous:  # Its idle consumers would become problems.
+            async with cluster.client(user="sys") as system:
+                await system.api(f"ACCOUNT.PURGE.{previous}")
         async with cluster.client() as js:
             try:
                 yield ClusterConsole(self._page, cluster, js, self._urls[way])

@@ -19,11 +19,14 @@ ELECTION_S: Final = 10
 
 
 class ReplicaHealth(msgspec.Struct, frozen=True):
-    """The health of one replica. `problem` is empty if it counts towards the quorum; `lag` is in Raft entries."""
+    """The health of one replica. `problem` is empty if it counts towards the quorum.
+
+    `lag` is in Raft entries. It is unknown without a leader, and for a node that is unreachable.
+    """
 
     server: str
     problem: str
-    lag: int
+    lag: int | None
 
 
 class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,6 +120,11 @@ def _compute_quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamRep
         is_current = name in followers and followers[name].is_current and replicas[name].term == term
         return "" if name == leader or is_current else "this replica is behind its leader"
 
+    def find_lag(name: str) -> int | None:
+        if name == leader:
+            return 0
+        return followers[name].lag if name in followers and name in nodes else None
+
     def is_settling(name: str) -> bool:
         problem_s = replicas[name].problem_s if name in replicas else 0
         return name in nodes and not nodes[name].storage_error and problem_s is not None and problem_s < ELECTION_S
@@ -129,9 +137,7 @@ def _compute_quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamRep
         leader=leader,
         quorum_needed=len(leader_replica.voters) // 2 + 1,
         configured_replicas=group.configured_replicas,
-        replicas=[
-            ReplicaHealth(name, find_problem(name), followers[name].lag if name in followers else 0) for name in members
-        ],
+        replicas=[ReplicaHealth(name, find_problem(name), find_lag(name)) for name in members],
         is_changing=leader_replica.is_changing
         or members != leader_replica.voters
         or any(view.is_moving for view in views.values()),

@@ -29,7 +29,7 @@ from natsfleet.monitor.console.pages import (
     subjects,
 )
 from natsfleet.monitor.console.pages.accounts import AccountNames
-from natsfleet.monitor.console.pages.context import Context, NotFoundError, Parameters
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, Parameters, UnknownError
 from natsfleet.monitor.console.pages.layout import Facts, Page, Tone
 from natsfleet.monitor.console.trends.recorder import Recorder
 from natsfleet.monitor.problems.watcher import ProblemWatcher, Result
@@ -73,6 +73,7 @@ class PageResponse(msgspec.Struct, frozen=True, kw_only=True):
     why_no_login: str
     pages: Sequence[str]
     user: str
+    is_logged_in: bool
 
 
 def render_shell() -> HttpResponse:
@@ -100,8 +101,16 @@ async def _build_page(context: Context) -> Page:
         if name not in PAGES:
             raise NotFoundError(f"The console has no page {name}.")
         return await PAGES[name](context)
+    except UnknownError as error:
+        return _describe_unknown(str(error))
     except NotFoundError as error:
+        if context.silent:
+            return _describe_unknown(f"It may exist: {context.describe_silent()}, and no other server has it.")
         return Page("Not found", [Facts("Not found", {"Reason": str(error)})])
+
+
+def _describe_unknown(reason: str) -> Page:
+    return Page("Unknown", [Facts("Unknown", {"Reason": reason})])
 
 
 def _describe_denial(subject: str) -> Page:
@@ -168,5 +177,6 @@ class Console:
                 why_no_login=why_no_login,
                 pages=TENANT_PAGES if is_tenant else list(PAGES),
                 user=connections.name_user(session.identity) if session else "",
+                is_logged_in=session is not None,
             )
         )

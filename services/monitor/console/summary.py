@@ -90,6 +90,7 @@ class Summary:
             "cluster": varz.cluster.name if varz else "",
             "now_ms": time.time_ns() // 1_000_000,
             "servers": _server_rows(seen, dict(zip(refs, health, strict=True)), groups),
+            "silent": sorted({*seen.absent, *(ref.name for ref in refs if ref not in accounts or ref not in jsz)}),
             "nodes": _node_rows(seen, reports),
             "groups": [_group_row(group) for group in groups[:ROWS_MAX]],
             "sources": _source_rows(streams),
@@ -168,13 +169,14 @@ def _node_rows(seen: Observation, reports: Iterable[JetStreamReport]) -> list[Ro
 
 
 def _group_row(group: GroupQuorum) -> Row:
+    lags = [replica.lag for replica in group.replicas if replica.lag is not None]
     return {
         "account": group.account,
         "stream": group.stream,
         "leader": group.leader,
         "healthy": len(group.healthy),
         "replicas": max(len(group.replicas), group.configured_replicas),
-        "lag": max((replica.lag for replica in group.replicas), default=0),
+        "lag": max(lags, default=0) if len(lags) == len(group.replicas) else None,
         "has_quorum": group.has_quorum,
         "problems": group.problems,
     }

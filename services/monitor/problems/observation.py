@@ -57,6 +57,23 @@ class Observation(Struct, frozen=True, kw_only=True):
         return sorted((gone | (set(members) - reachable)) - self.servers.keys())
 
     @property
+    def absent(self) -> list[str]:
+        """The servers of which nothing is known: the missing ones and the slow ones, but no leafnode that has left."""
+        routers = [each.router for each in self.servers.values() if each.router]
+        departed = {site.name for router in routers for site in router.departed_leafnodes}
+        slow = set(self.silent) - self.stopped.keys()
+        return sorted({*self.missing, *slow} - departed)
+
+    @property
+    def absent_jetstream(self) -> set[str]:
+        """The JetStream nodes without a report."""
+        expected = {replica.server for group in self.groups if not group.stream for replica in group.replicas}
+        local = self.servers.get(self.local_name)
+        if local is None or (local.router is not None and local.router.has_jetstream):
+            expected.add(self.local_name)
+        return expected - {report.name for report in self.jetstream}
+
+    @property
     def stopped(self) -> dict[str, float]:
         """The servers that have announced their shutdown, with the seconds since each was last heard."""
         routers = {name: each.router for name, each in self.servers.items() if each.router}

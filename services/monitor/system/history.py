@@ -31,6 +31,7 @@ class Sample(NamedTuple):
 
 
 _WIDTH: Final = len(Sample._fields)
+_PEAK_COLUMNS: Final = [Sample._fields.index(name) for name in ("connections", "cpu", "memory", "storage")]
 
 
 class _Sender(Struct, frozen=True):
@@ -57,7 +58,7 @@ class History:
                 self._samples = {key: kept for key, kept in self._samples.items() if kept.last[0] > now_s - HISTORY_S}
                 if len(self._samples) >= SERVERS_MAX and name != local_name:
                     return
-            self._samples.setdefault(name, Series(_WIDTH)).add(sample)
+            self._samples.setdefault(name, Series(_WIDTH, _PEAK_COLUMNS)).add(sample)
 
     def samples(self, name: str) -> list[Sample]:
         """Return a server's samples, the oldest first."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import resource
 import shutil
@@ -28,7 +29,7 @@ from tests.kit.small_disks import small_disk
 
 SECOND_NS = 10**9
 DAY_S = 86_400
-WELL = {"version": "9.9.9", "disk_total_bytes": 64 << 30, "disk_free_bytes": 40 << 30}
+WELL = {"version": "9.9.9", "disk_total_bytes": 64 << 30, "disk_free_bytes": 40 << 30, "is_counted": True}
 FULL = WELL | {"disk_free_bytes": 2 << 30}
 LATE = WELL | {
     "unsent": 52_000,
@@ -88,7 +89,7 @@ async def test_backlog_is_reported_and_warned_of_before_it_expires(fleet: Deploy
         await center.api("STREAM.UPDATE.ALL", name="ALL", subjects=["unused"])
         for _ in range(3):
             await shop.publish("EVENTS.unsent")
-        await until_gauge(hub, "unsent_messages", 3)
+        await until_gauge(hub, "unsent_reported_messages", 3)
         age_s = await read_gauge(hub, "unsent_age_seconds")
         assert age_s is not None and 1 <= age_s < 30
         assert await problems(hub, "SiteMessagesExpiring") == []
@@ -126,7 +127,7 @@ async def test_only_messages_that_the_source_wants_are_unsent(fleet: Deployment,
         for _ in range(2):
             await shop.publish("EVENTS.wanted")
         fleet.start("hub", listener(port), monitoring=True)
-        await until_gauge(fleet["hub"], "unsent_messages", 2)
+        await until_gauge(fleet["hub"], "unsent_reported_messages", 2)
 
 
 async def test_idle_site_sends_nothing_more_and_is_warned_of_while_it_is_away(fleet: Deployment) -> None:
@@ -197,6 +198,34 @@ async def test_nats_server_site_appears_with_what_its_connection_tells(fleet: De
         assert column(table, 1) == ["connected"] and column(table, 4)[0].startswith("NATS 2.")
         assert await read_gauge(fleet["hub"], "unsent_messages", "plain") is None
     await until_gauge(fleet["hub"], "trouble", 4, "plain")
+
+
+async def test_backlog_is_unknown_while_a_site_cannot_count_it_or_is_away(fleet: Deployment) -> None:
+    start_single_hub(fleet)
+    hub = fleet["hub"]
+
+    async def until_shown(total: str, rows: list[str]) -> None:
+        async def is_shown() -> bool:
+            page = await load_page(hub, "sites", sort="name")
+            return (page["Totals"]["items"]["Unsent messages"], column(page["Edge sites"], 6)) == (total, rows)
+
+        await eventually(is_shown, within_s=30, what=f"a total of {total}")
+
+    async with AsyncExitStack() as stack:
+        await join(stack, hub, "other", WELL | {"unsent": 5})
+        site = await join(stack, hub, "shop", WELL)
+        await until_shown("5", ["5", "0"])
+        await send_status(site, WELL | {"unsent": 2, "is_counted": False})
+        await until_shown("unknown (at least 7)", ["5", "unknown (at least 2)"])
+        assert math.isnan(await read_gauge(hub, "unsent_messages"))
+        assert await read_gauge(hub, "unsent_reported_messages") == 2
+        await send_status(site, WELL)
+        await site.close()
+        await until_gauge(hub, "trouble", 4)
+        await until_shown("unknown (at least 5)", ["5", "unknown"])
+        for name in ("unsent_messages", "disk_free_bytes", "problems"):
+            assert math.isnan(await read_gauge(hub, name))
+        assert await read_gauge(hub, "unsent_messages", "other") == 5
 
 
 @pytest.mark.parametrize("go", ["go1.26", "natsfleet 1.1.0"])

@@ -83,6 +83,7 @@ async def test_summary_of_a_cluster_before_and_after_a_node_stops(fleet):
         "cluster": "C",
         "jetstream": True,
         "slow": [],
+        "silent": [],
         "groups": [
             {"account": "", "stream": "", "leader": meta_leader, "healthy": 3, "replicas": 3, **healthy},
             {"account": "APP", "stream": "COPY", "leader": leaders["COPY"], "healthy": 1, "replicas": 1, **healthy},
@@ -113,6 +114,7 @@ async def test_summary_of_a_cluster_before_and_after_a_node_stops(fleet):
         ("ORDERS", 3, [f"{stopped}: the node is unreachable"]),
         ("COPY", 1, []),
     ]
+    assert [group["lag"] for group in summary["groups"]] == [None, None, 0] and summary["silent"] == [stopped]
 
 
 async def test_summary_lists_a_slow_consumer_of_a_server_without_jetstream(fleet):

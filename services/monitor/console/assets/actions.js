@@ -8,7 +8,7 @@ const sendChange = async (request, dialog) => {
     dialog.show(result.outcome);
     result = await post("request", { ...request, ...result.next, confirmed: true });
   }
-  return result.next ? { outcome: `Stopped. ${result.outcome}` } : result;
+  return result.next ? { outcome: `Stopped. ${result.outcome}`, is_warning: true } : result;
 };
 
 // Asks for the fields and the confirmation of an action. `onDone` gets its result, and `onError` any failure.
@@ -49,7 +49,7 @@ const renderTools = (tools, refresh, current) => {
   const act = (action) => {
     const onDone = (result) => {
       $("done").replaceChildren();
-      (outcome.isConnected ? outcome : $("done")).replaceChildren(html("p", { class: "ok" }, result.outcome), ...(result.reply ? renderContent(result.reply) : []));
+      (outcome.isConnected ? outcome : $("done")).replaceChildren(html("p", { class: result.is_warning ? "warning" : "ok" }, result.outcome), ...(result.reply ? renderContent(result.reply) : []));
       if (action.request.action !== "delete_stream") browser?.reload();
       refresh();
     };

@@ -1,6 +1,7 @@
 // Shows messages, keys and objects, and watches a subject.
 
 const POLL_MS = 1000;
+const VERSION_POLL_MS = 2000;
 const PAGE_MESSAGES = 20;
 const LIVE_MESSAGES_MAX = 200;
 const HEX_BYTES_PER_LINE = 16;
@@ -24,7 +25,8 @@ const renderPublisher = ({ account, user, issuer, site, via }) => {
   return html("p", { class: "publisher muted" }, via ? "Came over a leafnode connection" : "Published", part(via ? " of " : " by ", user), part(" of ", issuer), part(" at site ", site), part(" in account ", account));
 };
 
-const renderContent = ({ headers, payload, formatted, is_binary: isBinary, publisher }) => [
+const renderContent = ({ headers, payload, formatted, is_binary: isBinary, is_cut: isCut, publisher }) => [
+  ...(isCut ? [html("p", { class: "warning cut" }, "This is only the beginning.")] : []),
   ...(publisher ? [renderPublisher(publisher)] : []),
   ...(headers.length ? [html("pre", { class: "muted" }, headers.join("\n"))] : []),
   html("pre", {}, isBinary ? formatHex(payload) : formatted ?? payload),
@@ -54,15 +56,16 @@ const download = async (request, name) => {
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 };
 
+const readParameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
 const SEARCH_FIELDS = {
   messages: [
-    { name: "subject", label: "Subject", hint: "may have * or >" },
+    { name: "subject", label: "Subject", hint: "may have * or >", value: readParameter("subject") },
     { name: "header", label: "Header contains" },
     { name: "text", label: "Payload contains" },
     { name: "publisher", label: "Publisher", hint: "user or site" },
     { name: "since", label: "From the time", type: "datetime-local" },
     { name: "until", label: "Before the time", type: "datetime-local" },
-    { name: "start", label: "From sequence", type: "number", value: new URLSearchParams(location.search).get("start") ?? "" },
+    { name: "start", label: "From sequence", type: "number", value: readParameter("start") },
   ],
   keys: [{ name: "subject", label: "Key, with * or >" }, { name: "text", label: "Key or value contains" }],
   objects: [{ name: "text", label: "Name contains" }],
@@ -74,27 +77,49 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
   const list = html("ol", { class: "messages" }), state = html("p", { class: "muted", role: "status" });
   // `place` is the position of the shown page in a request, and `earlier` holds those of the pages of names before it.
   let filters = {}, place = {}, earlier = [], neighbours = {}, runs = 0;
+  // `version` is that of the stream when the list was read. It is null while the list is being read, and if that has failed.
+  let version = null;
+  const outdated = html("p", { class: "warning outdated", role: "status" });
   const read = (request) => post("request", { account, stream, ...request });
   const attempt = (task) => () => task().catch(report);
 
+  // Returns an entry whose button replaces it with the whole message, if it is cut.
+  const renderExpandable = (message, render) => {
+    const showAll = async () => {
+      const [whole] = (await read({ action: "read_message", seq: message.seq })).messages;
+      item.replaceChildren(...render({ ...whole, key: message.key }).childNodes);
+    };
+    const item = render(message, message.is_cut && button("Show all", attempt(showAll)));
+    return item;
+  };
+
   const keyControls = ({ key, seq, subject, is_deleted: isDeleted }) => {
     const request = { stream, key, revision: seq };
+    // The key may have changed since it was listed.
+    const readNewest = async () => (await read({ action: "read_keys", subject: key, find_deleted: true })).messages[0];
     const edit = async () => {
-      const { payload, encoding, ttl } = await read({ action: "read_value", seq });
+      const newest = await readNewest();
+      if (!newest || newest.is_deleted) throw new Error(`The key ${key} has been deleted.`);
+      const { payload, encoding, ttl } = await read({ action: "read_value", seq: newest.seq });
       const fields = [
         { name: "payload", label: "Value", value: payload, is_long: true },
         { name: "encoding", label: "The text above is", value: encoding, choices: ENCODINGS },
         { name: "ttl", label: "Time to live, from now", value: ttl, hint: "that of the bucket" },
       ];
-      act({ label: "Save", question: `Replace the value of ${key}?`, request: { action: "put_key", ...request }, fields });
+      act({ label: "Save", question: `Replace the value of ${key}?`, request: { action: "put_key", ...request, revision: newest.seq }, fields });
     };
     const showHistory = async () => {
-      let revisions = [];
-      for (let page = { before: seq + 1 }; page.before && revisions.length < LIVE_MESSAGES_MAX;) {
-        page = await read({ action: "read_messages", subject, before: page.before });
+      const newest = await readNewest();
+      if (!newest) throw new Error(`The key ${key} has been removed with its history.`);
+      let revisions = [], before = newest.seq + 1;
+      while (before && revisions.length < LIVE_MESSAGES_MAX) {
+        const page = await read({ action: "read_messages", subject, before });
         revisions = [...revisions, ...page.messages.reverse()];
+        before = page.before;
       }
-      const intro = html("ol", { class: "messages" }, revisions.map((each) => renderEntry({ ...each, key }, `revision ${each.seq}, `)));
+      const render = (revision, showAll) => renderEntry(revision, `revision ${revision.seq}, `, showAll);
+      const items = revisions.map((each) => renderExpandable({ ...each, key }, render));
+      const intro = html("ol", { class: "messages" }, items, before > 0 && renderGap("Earlier revisions are not shown."));
       ask({ question: `History of ${key}`, label: "Close", intro, submit: () => {} });
     };
     const remove = { label: "Delete", question: `Delete the key ${key}?`, request: { action: "delete_key", ...request } };
@@ -115,33 +140,45 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
       return renderEntry(message, "", button("Download", save));
     }
     const question = `Send dead letter ${seq} back to its origin, and delete it from ${stream}?`;
-    const showAll = async () => item.replaceWith(renderMessage({ ...(await read({ action: "read_message", seq })).messages[0], key }));
-    const item = renderEntry(message, `${key ? "revision" : "sequence"} ${seq}, `,
+    const item = renderExpandable(message, (shown, showAll) => renderEntry(shown, `${key ? "revision" : "sequence"} ${seq}, `,
       letter && html("span", { class: "warning" }, `dead letter of ${letter}`),
       letter && button("Redrive", () => act({ label: "Redrive", question, request: { action: "redrive", stream, seq } })),
-      message.is_cut && button("Show all", attempt(showAll)),
-      ...(key ? keyControls(message) : []));
+      showAll,
+      ...(key ? keyControls(message) : [])));
     redriveAll.hidden &&= !letter;
     return item;
   };
 
+  // An entry that has not changed keeps its element, and with it the focus and what the user has opened.
+  const entries = new WeakMap();
+  const renderOrKeep = (message) => {
+    const text = JSON.stringify(message);
+    const item = [...list.children].find((each) => entries.get(each) === text) ?? renderMessage(message);
+    entries.set(item, text);
+    return item;
+  };
+
   const begin = () => {
+    version = null;
+    outdated.textContent = "";
     tail.setAttribute("aria-pressed", false);
     const run = ++runs;
     return () => run === runs && list.isConnected;
   };
 
   // Shows results as they come, and asks for more until the page is full.
-  const show = async (to, isCurrent = begin()) => {
+  const show = async (to, isCurrent) => {
     const isBackward = hasSequences && Boolean(to.before || !(to.start || filters.since));
     let position = (place = to), count = 0;
+    const current = await read({ action: "read_version" });
     for (let isFirst = true; ; isFirst = false) {
       const page = await read({ action: `read_${kind}`, ...filters, ...position, ...(kind === "keys" && { find_deleted: true }) });
       if (!isCurrent()) return;
-      const items = page.messages.map(renderMessage);
+      const items = page.messages.map(renderOrKeep), focused = document.activeElement;
       if (isFirst) list.replaceChildren();
       if (hasSequences && !isBackward) list.prepend(...items.reverse());
       else list.append(...(hasSequences ? items.reverse() : items));
+      if (list.contains(focused)) focused.focus({ preventScroll: true });
       if (isFirst || isBackward) neighbours.before = page.before;
       if (isFirst || !isBackward) Object.assign(neighbours, { start: page.newer, hasMore: page.has_more });
       older.disabled = !(hasSequences ? neighbours.before : earlier.length);
@@ -152,10 +189,46 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
       stop.hidden = !page.is_partial || count >= PAGE_MESSAGES;
       const reached = `${hasSequences ? "sequence" : "entry"} ${(position.before ?? position.start).toLocaleString("en")}`;
       state.textContent = stop.hidden ? (count ? "" : "Nothing was found.") : `Searching; ${count} found up to ${reached}.`;
-      if (stop.hidden) return;
+      if (stop.hidden) break;
+    }
+    version = current;
+  };
+  const go = async (to) => {
+    const isCurrent = begin();
+    try {
+      await show(to, isCurrent);
+    } catch (error) {
+      if (!isCurrent()) return;
+      list.replaceChildren();
+      stop.hidden = true;
+      state.replaceChildren(html("span", { class: "critical" }, error.message));
     }
   };
-  const go = (to) => show(to).catch(report);
+
+  // Keys and objects follow their bucket. Messages would move under the reader, and a search for a text is costly.
+  const keepCurrent = async () => {
+    const shown = version;
+    const current = await read({ action: "read_version" });
+    if (version !== shown) return;
+    outdated.textContent = "";
+    if (current === shown) return;
+    const isSelected = !getSelection().isCollapsed && getSelection().containsNode(list, true);
+    if (hasSequences || filters.text || isSelected) {
+      outdated.textContent = "This list is from before the latest change. Show reads it again.";
+      return;
+    }
+    const isCurrent = begin();
+    await show(place, isCurrent).catch((error) => {
+      if (isCurrent()) version = shown;
+      throw error;
+    });
+  };
+  const watchVersion = async () => {
+    for (await pause(VERSION_POLL_MS); list.isConnected; await pause(VERSION_POLL_MS)) {
+      if (version === null || isPaused || document.hidden) continue;
+      await keepCurrent().catch((error) => (outdated.textContent = `This list may be out of date. ${error.message}`));
+    }
+  };
 
   const follow = async () => {
     const isCurrent = begin();
@@ -212,7 +285,8 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
     SEARCH_FIELDS[kind].map(renderField),
     html("div", { class: "controls" }, html("button", {}, "Show"), older, newer, hasSequences && tail, stop, redriveAll));
   search();
-  return { elements: [form, state, list], reload: () => isTailing() || go(place) };
+  watchVersion();
+  return { elements: [form, state, outdated, list], reload: () => isTailing() || go(place) };
 };
 
 // Shows the messages on a core subject as they pass.

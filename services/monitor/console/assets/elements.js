@@ -68,6 +68,7 @@ const ask = ({ question, label, fields = [], intro, extra = [], mustType, submit
     event.preventDefault();
     if (confirm.disabled) return;
     confirm.disabled = true;
+    error.textContent = "";
     try {
       await submit(readForm(form), { isOpen: () => dialog.open && form.isConnected, show: (text) => (progress.textContent = text) });
       if (form.isConnected) dialog.close();

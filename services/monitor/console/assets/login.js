@@ -2,10 +2,17 @@
 
 const SESSION_KEY = `natsfleet ${location.pathname}`;
 let session = JSON.parse(sessionStorage.getItem(SESSION_KEY));
+const SESSION_ENDED = "Your session has ended. Log in again.";
+const READ_TIMEOUT_MS = 45_000;
+const CHANGE_TIMEOUT_MS = 140_000; // A drain may take two minutes.
 let whyNoLogin = "";
+let hasSessionEnded = false;
+// The change whose response was lost: its `text`, and the `key` by which the monitor recognizes a repetition.
+let unanswered = null;
 
-const setSession = (opened) => {
+const setSession = (opened, { hasEnded = false } = {}) => {
   session = opened;
+  hasSessionEnded = hasEnded;
   if (opened) sessionStorage.setItem(SESSION_KEY, JSON.stringify(opened));
   else sessionStorage.removeItem(SESSION_KEY);
   document.dispatchEvent(new Event("session"));
@@ -13,15 +20,58 @@ const setSession = (opened) => {
 
 const authorization = () => (session ? { Authorization: `Bearer ${session.token}` } : {});
 
-// Returns the response, or throws the monitor's error.
-const send = async (endpoint, body) => {
-  const headers = { "Content-Type": "application/json", ...authorization() };
-  const response = await fetch(`ui/${endpoint}`, { method: "POST", headers, body: JSON.stringify(body) });
-  if (response.status === 401) setSession(null);
-  if (response.ok) return response;
-  throw new Error((await response.json().catch(() => ({}))).error ?? `The monitor responded with status ${response.status}.`);
+// The monitor no longer knows the token, as after a restart.
+const endSession = () => session && setSession(null, { hasEnded: true });
+
+// An error that the monitor has sent. After any other, it is unknown whether the request has arrived.
+class Refusal extends Error {
+  constructor(message, status) {
+    super(message);
+    this.status = status;
+  }
+}
+
+const describeFailure = (error) => {
+  if (error.name === "TimeoutError") return "the monitor did not answer in time";
+  return error instanceof TypeError ? "the connection to the monitor failed" : error.message;
 };
-const post = async (endpoint, body) => (await send(endpoint, body)).json();
+
+// Returns the response, or throws the monitor's error.
+const send = async (endpoint, body, { headers: more, signal } = {}) => {
+  const headers = { "Content-Type": "application/json", ...authorization(), ...more };
+  const response = await fetch(`ui/${endpoint}`, { method: "POST", headers, body: JSON.stringify(body), signal });
+  if (response.status === 401) endSession();
+  if (response.ok) return response;
+  const { error } = await response.json().catch(() => ({}));
+  if (typeof error === "string" && response.status < 500) throw new Refusal(error, response.status);
+  throw new Error(`the monitor or a proxy responded with status ${response.status}`);
+};
+
+// The key also protects against the browser, which repeats a request by itself if a reused connection breaks.
+const postChange = async (endpoint, body) => {
+  const text = JSON.stringify(body);
+  const isRepeated = unanswered?.text === text;
+  const key = isRepeated ? unanswered.key : crypto.getRandomValues(new Uint32Array(4)).join("-");
+  unanswered = null;
+  try {
+    const options = { headers: { "Idempotency-Key": key }, signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) };
+    return await (await send(endpoint, body, options)).json();
+  } catch (error) {
+    if (error instanceof Refusal && !(isRepeated && error.status === 401)) throw error;
+    unanswered = { text, key };
+    if (!session) throw new Error("The outcome is unknown, and the session has ended. Log in again, and look before you repeat it.");
+    throw new Error(`The outcome is unknown: ${describeFailure(error)}. Send it again from this dialog, unchanged, to find out. That does not do it twice.`);
+  }
+};
+
+const post = async (endpoint, body) => {
+  if (body.confirmed) return postChange(endpoint, body);
+  try {
+    return await (await send(endpoint, body, { signal: AbortSignal.timeout(READ_TIMEOUT_MS) })).json();
+  } catch (error) {
+    throw error instanceof Refusal ? error : new Error(`There is no answer: ${describeFailure(error)}.`);
+  }
+};
 
 const openSession = async (credentials) =>
   setSession(await post("login", { ...credentials, proof: localStorage.getItem(SESSION_KEY) ?? "" }));

@@ -1,8 +1,12 @@
 // Loads the page that the address names, and keeps it up to date without disturbing the reader.
 
 const REFRESH_MS = 5000;
+const LATE_MS = 5000;
+const PAGE_TIMEOUT_MS = 30_000;
+const NOTICE_MS = 30_000;
 const FOCUSABLE = "a, button, input, select, textarea, [tabindex]";
 let cards = new Map(), latest = null, requests = 0, timer, isPaused = false;
+let loadedAt = null;
 
 // What a section's elements depend on. The tools keep theirs, with what the user has read and typed, when other data changes.
 const stateOf = (section) => {
@@ -15,8 +19,30 @@ const identify = (element) => `${element.tagName} ${element.getAttribute("href")
 
 // The outcome of a change stays on the page if the change has replaced or removed its section.
 const keepOutcome = (card) => {
-  const outcome = card.body.querySelector(".outcome:has(.ok)");
+  const outcome = card.body.querySelector(".outcome:has(.ok, .warning)");
   if (outcome && session) $("done").replaceChildren(outcome);
+};
+
+// A notice describes one moment. It goes with the user's next action, and after a while unless a reply belongs to it.
+const noticesShownAt = new WeakMap();
+const clearNotices = () => {
+  for (const holder of document.querySelectorAll("#done, .outcome")) holder.replaceChildren();
+};
+const expireNotices = () => {
+  for (const notice of document.querySelectorAll(":is(#done, .outcome) > :is(p, span):only-child")) {
+    if (!noticesShownAt.has(notice)) noticesShownAt.set(notice, Date.now());
+    if (Date.now() - noticesShownAt.get(notice) >= NOTICE_MS) notice.remove();
+  }
+};
+
+// Says that the page no longer shows the present, and takes the green from it.
+const markStale = (status, reason) => {
+  $("sections").classList.add("stale");
+  $("status").className = isPaused ? "muted" : "critical";
+  setText($("status"), status);
+  document.title = `${status} - natsfleet`;
+  const state = loadedAt ? `This page is out of date, and shows the state of ${loadedAt.toLocaleTimeString()}` : "This page cannot be shown";
+  setText($("notice"), `${state}: ${reason}.`);
 };
 
 const updateCard = (card, section) => {
@@ -48,9 +74,11 @@ const createCard = (section) => {
 };
 
 const render = () => {
-  const { page, server, status, problems, silent } = latest;
+  const { page, server, problems, silent } = latest;
   whyNoLogin = latest.why_no_login;
-  const summary = problems ? counted(problems, "problem") : status && "No problems";
+  // The list of problems can be a few seconds older than the page.
+  const status = latest.status === "ok" && silent.length > 0 ? "warning" : latest.status;
+  const summary = problems ? counted(problems, "problem") : { ok: "No problems", warning: "Incomplete" }[status] ?? "";
   document.title = `${problems ? `(${problems}) ` : ""}${page.title} - ${server}`;
   setText($("server"), server);
   $("status").className = status;
@@ -58,7 +86,8 @@ const render = () => {
   setText($("title"), page.title);
   for (const link of document.querySelectorAll("header nav a")) link.hidden = !latest.pages.includes(new URLSearchParams(link.search).get("page"));
   if ($("trail").textContent !== page.trail.map(({ text }) => text).join("")) $("trail").replaceChildren(...page.trail.map(renderValue));
-  $("notice").textContent = silent.length ? `This page lacks the data of ${silent.join(", ")}, which did not answer.` : "";
+  const lacking = silent.length > 0 && `This page lacks the data of ${silent.join(", ")}, which did not answer.`;
+  setText($("notice"), [hasSessionEnded && SESSION_ENDED, lacking].filter(Boolean).join(" "));
   $("account").hidden = Boolean(whyNoLogin);
   setText($("account"), session ? `Log out ${latest.user ?? ""}`.trim() : "Log in");
   $("account").title = $("account").textContent;
@@ -93,38 +122,59 @@ const loginPage = ({ error, why_no_login: why }) => {
   return { page: { title: "Console", sections, trail: [] }, server: "", status: "", silent: [], pages: [], why_no_login: why };
 };
 
+const showPage = (result) => {
+  latest = result;
+  loadedAt = new Date();
+  const pinned = latest.page.pinned ?? {};
+  if (Object.keys(pinned).length > 0) history.replaceState(null, "", withParameters(pinned) + location.hash);
+  $("sections").classList.remove("stale");
+  if (session && !latest.is_logged_in) return endSession();
+  render();
+  expireNotices();
+  if (isPaused) markPaused();
+};
+const markPaused = () => markStale("Paused", "updates are paused");
+
 const refresh = async () => {
   clearTimeout(timer);
   const request = ++requests;
+  const fail = (reason) => request === requests && markStale("No data", reason);
+  const late = setTimeout(() => fail("the monitor does not answer"), LATE_MS);
   try {
-    const response = await fetch(`ui/page${withParameters({ width: $("sections").clientWidth })}`, { cache: "no-store", headers: authorization() });
-    const result = await response.json().catch(() => ({ error: `it responded with status ${response.status}` }));
+    const options = { cache: "no-store", headers: authorization(), signal: AbortSignal.timeout(PAGE_TIMEOUT_MS) };
+    const response = await fetch(`ui/page${withParameters({ width: $("sections").clientWidth })}`, options);
+    const result = await response.json().catch(() => null);
     if (request !== requests) return;
+    if (!result) throw new Error(`the response, with status ${response.status}, is incomplete or not the monitor's`);
     if (!response.ok && response.status !== 401) throw new Error(result.error);
-    latest = response.ok ? result : loginPage(result);
-    if (!response.ok && session) return setSession(null);
-    render();
+    showPage(response.ok ? result : loginPage(result));
   } catch (error) {
-    if (request !== requests) return;
-    $("status").className = "critical";
-    $("status").textContent = "No data";
-    $("notice").textContent = `The monitor cannot supply this page, so it may be out of date: ${error.message}`;
+    fail(describeFailure(error).replace(/\.$/, ""));
+  } finally {
+    clearTimeout(late);
   }
-  timer = setTimeout(refreshIfWatched, REFRESH_MS);
+  if (request === requests) timer = setTimeout(refreshIfWatched, REFRESH_MS);
 };
 const refreshIfWatched = () => isPaused || document.hidden || refresh();
 
 $("pause").addEventListener("click", () => {
   isPaused = !isPaused;
   $("pause").setAttribute("aria-pressed", isPaused);
+  if (isPaused) markPaused();
   refreshIfWatched();
 });
+document.querySelector("main").addEventListener("click", ({ target }) => target.closest("button") && clearNotices(), { capture: true });
 $("account").addEventListener("click", () => (session ? logOut() : logIn()));
 // A closed dialog keeps nothing, because it may hold a password.
-$("dialog").addEventListener("close", () => $("dialog").open || $("dialog").replaceChildren());
+$("dialog").addEventListener("close", () => {
+  if ($("dialog").open) return;
+  $("dialog").replaceChildren();
+  unanswered = null;
+});
 document.addEventListener("session", () => {
   $("done").replaceChildren();
   if (latest) render();
+  if (latest && $("sections").matches(".stale")) markStale("No data", "it is being loaded again");
   refresh();
 });
 document.addEventListener("visibilitychange", refreshIfWatched);

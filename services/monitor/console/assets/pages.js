@@ -140,10 +140,16 @@ const renderReceiver = (receiver) => {
 
 const renderDeliveryForm = ({ account }) => {
   const sentence = html("p", { role: "status" }, "Nothing is published."), receivers = html("ul", { id: "receivers" });
+  const explain = async (query) => {
+    const response = await fetch(`why/delivery?${query}`, { headers: authorization(), signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
+    return response.ok ? response.json() : { sentence: await response.text(), cases: [] };
+  };
   const submit = async (event) => {
     event.preventDefault();
-    const response = await fetch(`why/delivery?${new URLSearchParams({ account, subject: event.target.elements.subject.value })}`, { headers: authorization() });
-    const result = response.ok ? await response.json() : { sentence: await response.text(), cases: [] };
+    const query = new URLSearchParams({ account, subject: event.target.elements.subject.value });
+    sentence.textContent = "Asking the servers.";
+    receivers.replaceChildren();
+    const result = await explain(query).catch((error) => ({ sentence: `There is no answer: ${describeFailure(error)}.`, cases: [] }));
     sentence.textContent = result.sentence;
     receivers.replaceChildren(...result.cases.flatMap((entry) => entry.receivers.map(renderReceiver)));
   };

@@ -9,6 +9,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from natsfleet.monitor.console.login.applied import report_applied
 from natsfleet.monitor.console.login.messages import find_seq_at
 from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_name, send_once
 from natsfleet.monitor.console.settings import parse_settings
@@ -43,25 +44,33 @@ class _ConsumerChange(Change, frozen=True):
         retention = (await api.stream(check_name(self.stream))).config.get("retention")
         return "" if retention == "limits" else " The stream can then remove those that no other consumer waits for."
 
-    async def _save(self, api: JetStream, config: JsonObject, settings: Mapping[str, str], action: str) -> None:
+    async def _save(self, api: JetStream, config: JsonObject, settings: Mapping[str, str], action: str) -> Outcome:
         new = parse_settings("consumer", settings)
+        if "ack_wait" in new and config.get("backoff"):
+            raise CommandError(
+                "Wait for an ack: this consumer has a backoff, which sets that time; nothing was changed"
+            )
         if (filters := new.get("filter_subjects")) is not None:
             only = filters[0] if len(filters) == 1 else ""
             new |= {"filter_subject": only, "filter_subjects": [] if only else filters}
         config = config | new
         # Permissions can allow one filter alone, if it is in the request's subject.
         suffix = f".{only}" if (only := config.get("filter_subject")) else ""
-        await send_once(
+        response = await send_once(
             api, self._endpoint("CREATE") + suffix, {"stream_name": self.stream, "config": config, "action": action}
         )
+        is_new = action == "create"
+        success = (
+            f"{self.consumer} now exists with these settings." if is_new else "The server has applied the settings."
+        )
+        return report_applied("consumer", success, wanted=new, stored=response.config)
 
 
 class CreateConsumer(_ConsumerChange, frozen=True, tag="create_consumer"):
     settings: Mapping[str, str] = {}
 
     async def run(self, api: JetStream) -> Outcome:
-        await self._save(api, {"durable_name": self.consumer, "ack_policy": "explicit"}, self.settings, "create")
-        return Outcome(f"{self.consumer} now exists with these settings.")
+        return await self._save(api, {"durable_name": self.consumer, "ack_policy": "explicit"}, self.settings, "create")
 
 
 class UpdateConsumer(_ConsumerChange, frozen=True, tag="update_consumer"):
@@ -82,8 +91,7 @@ class UpdateConsumer(_ConsumerChange, frozen=True, tag="update_consumer"):
         return Impact(" ".join(effects) + note, self.consumer) if effects else None
 
     async def run(self, api: JetStream) -> Outcome:
-        await self._save(api, (await self._info(api)).config, self.settings, "update")
-        return Outcome("The server has applied the settings.")
+        return await self._save(api, (await self._info(api)).config, self.settings, "update")
 
 
 class DeleteConsumer(_ConsumerChange, frozen=True, tag="delete_consumer"):

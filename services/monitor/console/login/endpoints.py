@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
@@ -22,8 +23,10 @@ from natsfleet.monitor.console.login import (
     sites,
     streams,
     subjects,
+    versions,
 )
 from natsfleet.monitor.console.login.payloads import printable
+from natsfleet.monitor.console.login.repeats import KEY_HEADER, RecentResponses
 from natsfleet.monitor.console.login.requests import Change, explain
 from natsfleet.monitor.web.responses import HttpResponse
 from natsfleet.shared.client.errors import CommandError
@@ -43,6 +46,7 @@ HEADERS: Final = {
 UserRequest: TypeAlias = (
     messages.ReadMessages
     | messages.ReadMessage
+    | versions.ReadVersion
     | keys.ReadKeys
     | keys.ReadValue
     | keys.PutKey
@@ -102,9 +106,16 @@ class LoginEndpoints:
         self._gate = gate
         self._log = log
         self._watches: WeakKeyDictionary[Session, subjects.Watch] = WeakKeyDictionary()
+        self._recent: WeakKeyDictionary[Session, RecentResponses] = WeakKeyDictionary()
 
     async def serve(self, request: Request, endpoint: str) -> HttpResponse | Response:
         """Handle a request. An error is `{"error": text}`, with status 401 if the user must log in again."""
+        if (key := request.headers.get(KEY_HEADER)) and (session := self._gate.session(request)):
+            recent = self._recent.setdefault(session, RecentResponses())
+            return await recent.respond_once(key, partial(self._respond, request, endpoint))
+        return await self._respond(request, endpoint)
+
+    async def _respond(self, request: Request, endpoint: str) -> HttpResponse | Response:
         try:
             if request.method != "POST":
                 raise _RefusedError(405, "The method must be POST.")

@@ -18,6 +18,7 @@ from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
 from natsfleet.shared.operations.errors import NotFoundError
 from natsfleet.shared.operations.messages import read_message
+from natsfleet.shared.subjects.tokens import overlap
 
 T = TypeVar("T")
 
@@ -120,8 +121,8 @@ class _Search:
 class ReadMessages(Request, frozen=True, tag="read_messages"):
     """Reads the page that ends `before` a sequence, or begins at `start` or at the time `since`, or else the last page.
 
-    `header` is a part of a header line, `text` a part of the payload, and `publisher` a part of the publisher's
-    user or site. The case of ASCII letters is ignored.
+    `subject` may have several filters, separated by spaces. `header` is a part of a header line, `text` a part of the
+    payload, and `publisher` a part of the publisher's user or site. The case of ASCII letters is ignored.
     """
 
     stream: str
@@ -134,8 +135,13 @@ class ReadMessages(Request, frozen=True, tag="read_messages"):
     text: str = ""
     publisher: str = ""
 
+    @property
+    def _filters(self) -> list[str]:
+        return [each for each in self.subject.split(" ") if each]
+
     async def run(self, api: JetStream) -> Messages:
-        search = _Search(api, check_name(self.stream), check_filter(self.subject), self._is_wanted)
+        filters = [check_filter(each) for each in self._filters]
+        search = _Search(api, check_name(self.stream), filters[0] if len(filters) == 1 else ">", self._is_wanted)
         state = (await api.stream(self.stream)).state
         first, end = max(state.first_seq, 1), state.last_seq + 1
         if self.since is not None:
@@ -161,6 +167,9 @@ class ReadMessages(Request, frozen=True, tag="read_messages"):
         )
 
     def _is_wanted(self, stored: StoredMessage) -> bool:
+        filters = self._filters
+        if len(filters) > 1 and not any(overlap(stored.subject, each) for each in filters):
+            return False
         if self.text and self.text.encode().lower() not in stored.data.lower():
             return False
         if self.publisher and not ((publisher := find_publisher(stored)) and publisher.matches(self.publisher)):

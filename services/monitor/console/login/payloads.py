@@ -57,6 +57,7 @@ def describe(stored: StoredMessage, *, bytes_max: int = PREVIEW_BYTES, key: str 
     publisher = find_publisher(stored)
     headers = [each for each in stored.headers if publisher is None or each.name != PUBLISHER_HEADER]
     is_cut = (len(stored.data) if text is None else len(text)) > bytes_max
+    has_cut_headers = len(headers) > bytes_max or any(len(header.line) > bytes_max for header in headers)
     return Message(
         seq=stored.seq,
         time=stored.time.isoformat(),
@@ -66,7 +67,7 @@ def describe(stored: StoredMessage, *, bytes_max: int = PREVIEW_BYTES, key: str 
         payload=b64encode(stored.data[:bytes_max]).decode() if text is None else text[:bytes_max],
         formatted="" if is_cut or text is None else _format_json(text),
         is_binary=text is None,
-        is_cut=is_cut,
+        is_cut=is_cut or has_cut_headers,
         dead_letter=printable(f"{letter.origin} > {letter.consumer}, {letter.reason}") if letter else "",
         key=key,
         publisher=publisher,

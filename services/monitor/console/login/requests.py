@@ -13,6 +13,7 @@ from natsfleet.shared.client.user_client import UserClient
 from natsfleet.shared.net.jetstream import encode_body
 from natsfleet.shared.operations.names import check_filter as check_filter
 from natsfleet.shared.operations.names import check_name as check_name
+from natsfleet.shared.wire.go_json.fields import JsonObject
 
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
 
@@ -39,6 +40,8 @@ class Outcome(Struct, frozen=True, omit_defaults=True):
 
     outcome: str
     next: dict[str, int] | None = None
+    is_warning: bool = False
+    """The change has not done all that was asked."""
 
 
 class Change(Request, frozen=True, kw_only=True):
@@ -65,6 +68,7 @@ class Response(Struct, frozen=True):
     purged: int = 0
     num_pending: int = 0
     data: object = None
+    config: JsonObject = {}
 
 
 async def send_once(api: JetStream, endpoint: str, body: object = None) -> Response:

@@ -12,6 +12,20 @@ from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 
 MAINTENANCE_TIMEOUT_S: Final = 120.0
+_NO_SUCH_CONNECTION: Final = "no such client or leafnode id"
+
+
+class _NobodyAnswersError(CommandError):
+    """A request of a system user has reached no server."""
+
+
+async def _is_system_user(api: JetStream) -> bool:
+    """Only the system account has the endpoints of the user's own server."""
+    try:
+        await api.client.request(f"$SYS.REQ.SERVER.{api.client.info.server_id}.IDZ", b"")
+    except RequestError:
+        return False
+    return True
 
 
 async def ask_server(api: JetStream, subject: str, body: object = None, *, timeout_s: float = 0) -> bytes:
@@ -21,6 +35,10 @@ async def ask_server(api: JetStream, subject: str, body: object = None, *, timeo
     except RequestError as error:
         if error.is_transient and error.may_have_arrived:
             raise
+        if error.is_transient and await _is_system_user(api):
+            raise _NobodyAnswersError(
+                f"nobody answers {subject}; the server has stopped or restarted since it was shown, or is cut off"
+            ) from None
         raise CommandError(
             f"the server did not take {subject} ({error}); it needs a user of the system account"
         ) from None
@@ -50,7 +68,17 @@ class Close(Change, frozen=True, tag="close"):
         return f"close connection {self.cid} on {self.server} ({self.server_id})"
 
     async def run(self, api: JetStream) -> Outcome:
-        await _send(api, f"$SYS.REQ.SERVER.{check_name(self.server_id)}.KICK", {"cid": self.cid})
+        try:
+            await _send(api, f"$SYS.REQ.SERVER.{check_name(self.server_id)}.KICK", {"cid": self.cid})
+        except _NobodyAnswersError:
+            raise CommandError(
+                f"this connection is gone, because {self.server} has stopped or restarted, unless it is only cut off; "
+                "nothing was closed"
+            ) from None
+        except CommandError as error:
+            if _NO_SUCH_CONNECTION in str(error):
+                raise CommandError("this connection is gone; nothing was closed") from None
+            raise
         return Outcome("The connection is closed.")
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Final, Literal
 
+from natsfleet.monitor.console.login.applied import report_applied
 from natsfleet.monitor.console.login.keys import read_subjects
 from natsfleet.monitor.console.login.messages import find_seq_at
 from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
@@ -76,8 +77,8 @@ class CreateStream(Change, frozen=True, tag="create_stream"):
             config = {"name": f"OBJ_{name}", "subjects": [f"$O.{name}.C.>", f"$O.{name}.M.>"]}
         config = {"name": name} | (config and config | _BUCKET) | parse_settings(self.kind, self.settings)
         _check_history(config["name"], config)
-        await send_once(api, f"STREAM.CREATE.{config['name']}", config)
-        return Outcome(f"{name} now exists with these settings.")
+        stored = (await send_once(api, f"STREAM.CREATE.{config['name']}", config)).config
+        return report_applied(self.kind, f"{name} now exists with these settings.", wanted=config, stored=stored)
 
 
 class UpdateStream(Change, frozen=True, tag="update_stream"):
@@ -118,8 +119,8 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
         config = (await api.stream(check_name(self.stream))).config | new
         if "duplicate_window" not in new and 0 < config.get("max_age", 0) < config.get("duplicate_window", 0):
             config["duplicate_window"] = config["max_age"]  # The server refuses a longer one.
-        await send_once(api, f"STREAM.UPDATE.{self.stream}", config)
-        return Outcome("The server has applied the settings.")
+        stored = (await send_once(api, f"STREAM.UPDATE.{self.stream}", config)).config
+        return report_applied(kind_of(self.stream), "The server has applied the settings.", wanted=new, stored=stored)
 
 
 class DeleteStream(Change, frozen=True, tag="delete_stream"):

@@ -19,12 +19,14 @@ from natsfleet.monitor.console.login.payloads import (
     printable,
     to_bytes,
 )
-from natsfleet.monitor.console.login.requests import Change, Outcome, Request, check_filter, user_of
+from natsfleet.monitor.console.login.requests import Change, Outcome, Request, check_filter, check_name, user_of
 from natsfleet.shared.client.client import Client, Inbox, RequestError
+from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.client.redrive.letters import StoredMessage
 from natsfleet.shared.operations.names import check_subject
 from natsfleet.shared.operations.publishing import Outgoing, publish, send_request
+from natsfleet.shared.subjects.tokens import overlap
 from natsfleet.shared.wire import client_protocol as core
 from natsfleet.shared.wire.plurals import counted
 
@@ -54,17 +56,39 @@ class _Outgoing(Change, frozen=True):
 
 
 class Publish(_Outgoing, frozen=True, tag="publish"):
-    """Waits for the ack if a stream stores the subject. `stream` is that of the page, and is named in the log."""
+    """Waits for the ack if a stream stores the subject. `stream` is that of the page, which must store it."""
 
     stream: str = ""
 
     async def run(self, api: JetStream) -> Outcome:
-        ack = await publish(user_of(api), self._encode())
+        message = self._encode()
+        await _check_stores(api, self.stream, self.subject)
+        ack = await publish(user_of(api), message)
         if ack is None:
-            return Outcome("The server has accepted the message. No stream acknowledges messages on this subject.")
+            text = "The server has accepted the message. No stream acknowledges messages on this subject."
+            return Outcome(text, is_warning=bool(self.stream))
         if ack.duplicate:
-            return Outcome(f"{ack.stream} did not store the message, because it is a duplicate of sequence {ack.seq}.")
+            return Outcome(
+                f"{ack.stream} did not store the message, because it is a duplicate of sequence {ack.seq}.",
+                is_warning=True,
+            )
         return Outcome(f"{ack.stream} has accepted the message as sequence {ack.seq}.")
+
+
+async def _check_stores(api: JetStream, stream: str, subject: str) -> None:
+    """Raise CommandError if the page's stream would not get the message. A user may lack the permission to ask."""
+    if not stream:
+        return
+    try:
+        subjects = (await api.stream(check_name(stream))).config.get("subjects") or []
+    except CommandError:
+        return
+    if not any(overlap(subject, each) for each in subjects):
+        stored = f"only {' '.join(subjects)}" if subjects else "no subject of its own"
+        raise CommandError(
+            f"nothing was published, because {stream} does not store {subject}; it stores {stored}. "
+            "The account's page publishes on any subject"
+        )
 
 
 class Replied(Outcome, frozen=True, kw_only=True):

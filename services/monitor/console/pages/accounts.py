@@ -13,10 +13,10 @@ from natsfleet.monitor.console.pages.forms import create_action, subject_actions
 from natsfleet.monitor.console.pages.layout import Cell, Column, DeliveryForm, Facts, Page, Table, Tools, Value, link
 from natsfleet.monitor.console.pages.streams import stream_table
 from natsfleet.monitor.console.pages.subjects import lookup_form
+from natsfleet.monitor.console.pages.unknown import format_exact
 from natsfleet.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient, ServerRef
 from natsfleet.monitor.system.reports import fetch_each
 from natsfleet.monitor.system.views import AccountStatistics, Accstatz, group_by_account
-from natsfleet.shared.problems.formatting import format_count
 
 FRESH_S: Final = 15
 PATIENCE_S: Final = 0.4
@@ -24,8 +24,8 @@ _COUNTS: Final = (
     Column("Connections", "connections", True),
     Column("Leafnodes", "leafnodes", True),
     Column("Subscriptions", "subscriptions", True),
-    Column("Messages received", "received", True),
-    Column("Messages sent", "sent", True),
+    Column("Messages to servers", "received", True),
+    Column("Messages from servers", "sent", True),
     Column("Slow consumers", "slow", True),
     Column("Seconds rate-limited", "rate_wait", True),
 )
@@ -81,12 +81,12 @@ async def accounts(context: Context) -> Page:
     at = next((at for at, column in enumerate(_COUNTS) if column.sort == context.parameters.sort), None)
     found.sort(key=lambda each: (0 if at is None else -each.counts[at], each.name))
     rows: list[list[Value]] = [
-        [Cell(each.name, link("account", account=each.id)), *map(format_count, each.counts)]
+        [Cell(each.name, link("account", account=each.id)), *map(context.format_total, each.counts)]
         for each in context.page_of(found)
     ]
     paging = context.paging(len(found), "name or key", sort="name" if at is None else _COUNTS[at].sort)
     return Page(
-        "Accounts", [Table("Accounts", [Column("Account", "name"), *_COUNTS], rows, "None were found.", paging)]
+        "Accounts", [Table("Accounts", [Column("Account", "name"), *_COUNTS], rows, context.describe_empty(), paging)]
     )
 
 
@@ -97,7 +97,7 @@ async def account(context: Context) -> Page:
     links = {"Connections": link("connections", account=name), "Leafnodes": link("leafnodes", account=name)}
     links["Seconds rate-limited"] = link("connections", account=name, sort="rate_wait")
     facts: dict[str, Value] = {
-        column.title: Cell(f"{count:,}", links.get(column.title, ""))
+        column.title: Cell(context.format_total(count, format_exact), links.get(column.title, ""))
         for column, count in zip(_COUNTS, found[0].counts, strict=True)
     }
     actions = subject_actions("")

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from itertools import pairwise
 from typing import Final, NamedTuple
 
 from natsfleet.monitor.console.pages.context import Context
 from natsfleet.monitor.console.pages.drawing import draw_lines
 from natsfleet.monitor.console.pages.layout import Chart
+from natsfleet.monitor.console.pages.unknown import UNKNOWN, format_total
+from natsfleet.monitor.console.trends.curves import STEP_S, Curve, Line, Total, build_curve
 from natsfleet.monitor.console.trends.followed import Figures
 from natsfleet.monitor.console.trends.recorder import COMPARED_CONSUMERS_MAX
-from natsfleet.monitor.system.history import Sample
-from natsfleet.monitor.system.series import HISTORY_S
 from natsfleet.shared.problems.formatting import format_bytes, format_count
 
-STEP_S: Final = 20
-"""Two heartbeats long, so that each running server has a sample in each step."""
 CARD_PADDING: Final = 34
 COLUMNS_WIDTH: Final = 900
 _SPANS_MINUTES: Final = (4, 12, 20, 40, 60)
@@ -25,19 +22,14 @@ _TICKS: Final = 4
 HEIGHT: Final = 170
 
 
-class Line(NamedTuple):
-    """A field of `Sample` or `Figures`. A counter is shown as a rate per second."""
-
-    field: str
-    label: str
-    is_counter: bool = False
-
-
 class Metric(NamedTuple):
     title: str
     lines: Sequence[Line]
     format: Callable[[float], str] = format_count
     empty: str = "No measurement has arrived yet."
+
+    def format_total(self, total: Total) -> str:
+        return format_total(total.known, is_complete=total.is_complete, formatter=self.format)
 
 
 MESSAGES: Final = Metric(
@@ -81,7 +73,7 @@ LEAFNODE: Final = Metric(
 SITE: Final = (
     LEAFNODE,
     Metric("Disk in use", [Line("size", "at the site")], format_bytes, _NO_STATUS),
-    Metric("Backlog", [Line("backlog", "unsent messages")], empty=_NO_STATUS),
+    Metric("Backlog", [Line("backlog", "unsent messages")], empty="It is unknown."),
 )
 
 
@@ -91,28 +83,11 @@ def card_width(context: Context, columns: int = 2) -> int:
     return (width // columns if width >= COLUMNS_WIDTH else width) - CARD_PADDING
 
 
-def sum_steps(servers: Iterable[Sequence[Sample | Figures]], line: Line, now_s: float) -> dict[int, float]:
-    """Return the sum over the servers in each step that has data: of mean rates, or of last values. Step 0 ends now."""
-    sums: dict[int, float] = {}
-    for samples in servers:
-        values: dict[int, list[float]] = {}
-        for before, after in pairwise(samples if line.is_counter else [*samples[:1], *samples]):
-            value = getattr(after, line.field)
-            if line.is_counter:
-                earlier = getattr(before, line.field)
-                value = (value if value < earlier else value - earlier) / (after.time_s - before.time_s)
-            if not math.isnan(value):
-                values.setdefault(int(max(now_s - after.time_s, 0) // STEP_S), []).append(value)
-        for step, found in values.items():
-            sums[step] = sums.get(step, 0) + (sum(found) / len(found) if line.is_counter else found[-1])
-    return {step: value for step, value in sums.items() if step * STEP_S < HISTORY_S}
-
-
 def build_charts(context: Context, names: Iterable[str], *metrics: Metric, height: int = HEIGHT) -> list[Chart]:
     """Draw the sums over these servers."""
     servers, now_s = [context.history.samples(name) for name in names], context.seen.now_s
     return [
-        _draw(context, metric, [sum_steps(servers, line, now_s) for line in metric.lines], columns=2, height=height)
+        _draw(context, metric, [build_curve(servers, line, now_s) for line in metric.lines], columns=2, height=height)
         for metric in metrics
     ]
 
@@ -120,8 +95,10 @@ def build_charts(context: Context, names: Iterable[str], *metrics: Metric, heigh
 def build_trends(context: Context, samples: Sequence[Figures], *metrics: Metric) -> list[Chart]:
     """Draw the figures of a stream, a consumer or a site, side by side."""
     now_s = max([context.seen.now_s, *(each.time_s for each in samples[-1:])])
+    if samples and samples[-1].is_unknown:
+        metrics = tuple(metric._replace(empty="It is unknown, because no server reports it.") for metric in metrics)
     return [
-        _draw(context, metric, [sum_steps([samples], line, now_s) for line in metric.lines], columns=len(metrics))
+        _draw(context, metric, [build_curve([samples], line, now_s) for line in metric.lines], columns=len(metrics))
         for metric in metrics
     ]
 
@@ -133,9 +110,8 @@ def _round_up(value: float, base: int) -> float:
     return float(_TICKS * unit * next((step for step in steps if _TICKS * unit * step >= value), base))
 
 
-def _draw(
-    context: Context, metric: Metric, lines: Sequence[dict[int, float]], *, columns: int, height: int = HEIGHT
-) -> Chart:
+def _draw(context: Context, metric: Metric, curves: Sequence[Curve], *, columns: int, height: int = HEIGHT) -> Chart:
+    lines = [{step: total.known for step, total in curve.peaks.items()} for curve in curves]
     oldest = max((step for sums in lines for step in sums), default=0)
     minutes = next(span for span in _SPANS_MINUTES if span * 60 >= oldest * STEP_S)
     peak = max((value for sums in lines for value in sums.values()), default=0)
@@ -153,19 +129,18 @@ def _draw(
     )
     values = [
         ", ".join(
-            f"{line.label}: {metric.format(sums[step])}"
-            for line, sums in zip(metric.lines, lines, strict=True)
-            if step in sums
+            f"{line.label}: {metric.format_total(curve.peaks[step])}"
+            for line, curve in zip(metric.lines, curves, strict=True)
+            if step in curve.peaks
         )
         for step in range(steps + 1)
     ]
-    legend = [_summarize(metric, line, sums) for line, sums in zip(metric.lines, lines, strict=True)]
+    legend = [_summarize(metric, line, curve) for line, curve in zip(metric.lines, curves, strict=True)]
     return Chart(metric.title, svg, legend, values, STEP_S, columns)
 
 
-def _summarize(metric: Metric, line: Line, sums: dict[int, float]) -> str:
-    if not sums:
-        return f"{line.label}: unknown"
-    # The step that ends now may have no sample yet.
-    latest = f"{metric.format(sums[min(sums)])} now" if min(sums) <= 1 else "unknown now"
-    return f"{line.label}: {latest}, {metric.format(max(sums.values()))} at most"
+def _summarize(metric: Metric, line: Line, curve: Curve) -> str:
+    if not curve.peaks:
+        return f"{line.label}: {UNKNOWN}"
+    peak = max(total.known for total in curve.peaks.values())
+    return f"{line.label}: {metric.format_total(curve.latest)} now, {metric.format(peak)} at most"

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, UnknownError, server_cell, time_cell
 from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Action,
@@ -23,6 +23,7 @@ from natsfleet.monitor.console.pages.layout import (
     link,
 )
 from natsfleet.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
+from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.monitor.system.views import Connection, Connz, Peer, RateLimit
 from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
@@ -79,7 +80,7 @@ class Client(NamedTuple):
             return Cell(each.mqtt_client, link("session", account=each.account, name=each.mqtt_client))
         return Cell(
             f"{each.name or each.mqtt_client} #{each.cid}".strip(),
-            link("connection", server=self.server.name, cid=each.cid),
+            link("connection", server=self.server.name, cid=each.cid, connected=each.start),
         )
 
 
@@ -107,9 +108,9 @@ async def list_clients(context: Context, options: Mapping[str, object]) -> list[
 async def _ask_each(context: Context, options: Mapping[str, object]) -> dict[ServerRef, Connz]:
     """Query the servers. Those that know no rates refuse such an order, and any order is right for their rows."""
     pages = await context.ask("CONNZ", options, Connz)
-    if str(options["sort"]).startswith("rate_") and context.silent:
-        others = [context.seen.servers[name].ref for name in context.silent]
-        context.silent.clear()
+    others = [each.ref for name, each in context.seen.servers.items() if name in context.silent]
+    if str(options["sort"]).startswith("rate_") and others:
+        context.silent -= {each.name for each in others}
         pages |= await context.ask("CONNZ", {**options, "sort": "cid"}, Connz, others)
     return pages
 
@@ -138,7 +139,7 @@ async def _list(context: Context, title: str, *, only_mqtt: bool) -> Table:
         title,
         _COLUMNS,
         [_row(context, client) for client in shown if _is_wanted(context, client, only_mqtt)],
-        "None were found.",
+        context.describe_empty(),
         paging,
     )
 
@@ -214,7 +215,7 @@ async def closed(context: Context) -> Page:
     ]
     columns = [*(Column(column.title) for column in _COLUMNS[:5]), Column("Reason"), Column("Closed")]
     paging = context.paging(len(clients), "name, user, address or reason", sort="")
-    table = Table(f"The last {CLOSED_MAX} of each server", columns, rows, "None were found.", paging)
+    table = Table(f"The last {CLOSED_MAX} of each server", columns, rows, context.describe_empty(), paging)
     return Page(f"Closed connections{_scope(context)}", [table], [Cell("Connections", link("connections"))])
 
 
@@ -237,10 +238,16 @@ async def _find(context: Context, options: Mapping[str, object]) -> Client | Non
 
 async def connection(context: Context) -> Page:
     server, cid = context.parameters.server, context.parameters.cid
-    if not (server and cid) or (client := await _find(context, {"cid": cid})) is None:
+    if not (server and cid):
+        raise NotFoundError("The address names no connection.")
+    client = await _find(context, {"cid": cid})
+    if client is None or context.parameters.connected not in ("", client.connection.start):
+        if context.parameters.connected:
+            raise NotFoundError(f"This connection is gone. {server} has restarted, or no longer remembers it.")
         raise NotFoundError(f"Server {server} has no connection {cid}.")
     title = f"Connection {client.connection.name} #{cid}".replace("  ", " ")
-    return Page(title, _describe(context, client), [Cell("Connections", link("connections")), server_cell(server)])
+    trail = [Cell("Connections", link("connections")), server_cell(server)]
+    return Page(title, _describe(context, client), trail, pinned={"connected": client.connection.start})
 
 
 async def session(context: Context) -> Page:
@@ -250,15 +257,19 @@ async def session(context: Context) -> Page:
     options = StreamzOptions(account=account, stream=MQTT_MESSAGES_STREAM, search=MQTT_OWNER + name, limit=SORTED_MAX)
     found = await find_stream(context, options)
     owned = [each for each in found.detail.consumers if each.description.endswith(MQTT_OWNER + name)] if found else []
+    if client is None and found is not None and not found.row.leader:
+        raise UnknownError(f"MQTT client {name} has no connection, and the stream of its subscriptions has no leader.")
     if client is None and not owned:
         raise NotFoundError(f"Account {account} has no connection and no stored subscription of MQTT client {name}.")
     rows = [consumer_row(account, MQTT_MESSAGES_STREAM, each) for each in owned]
-    sections = (
-        _describe(context, client)
-        if client
-        else [Facts("State", {"State": "offline", "Account": context.account_cell(account)})]
-    )
-    stored = Table("Stored subscriptions", CONSUMER_COLUMNS, rows, "The session has no subscription with QoS 1 or 2.")
+    if client is None:
+        state = UNKNOWN if context.silent else "offline"
+        sections: list[Section] = [Facts("State", {"State": state, "Account": context.account_cell(account)})]
+    else:
+        sections = _describe(context, client)
+    none = "The session has no subscription with QoS 1 or 2."
+    empty = found.describe_no_consumers(none) if found else context.describe_empty(none)
+    stored = Table("Stored subscriptions", CONSUMER_COLUMNS, rows, empty)
     return Page(
         f"MQTT session {name}",
         [*sections, stored],
@@ -267,11 +278,12 @@ async def session(context: Context) -> Page:
 
 
 def traffic_facts(peer: Peer) -> dict[str, Value]:
+    """The labels take the peer's view, like those of its rates. The server's counters take the opposite one."""
     return {
         "Address": peer.address,
         "Round trip": round_trip(peer),
-        "Received": f"{counted(peer.in_msgs, 'message')}, {format_bytes(peer.in_bytes)}",
-        "Sent": f"{counted(peer.out_msgs, 'message')}, {format_bytes(peer.out_bytes)}",
+        "Has sent": f"{counted(peer.in_msgs, 'message')}, {format_bytes(peer.in_bytes)}",
+        "Has received": f"{counted(peer.out_msgs, 'message')}, {format_bytes(peer.out_bytes)}",
         "Subscriptions": f"{peer.subscriptions:,}",
         "Rate limit": _format_rates(peer.rate_limit),
         "Rate limit wait": _wait_cell(peer.rate_limit),

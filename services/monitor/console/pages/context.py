@@ -10,11 +10,13 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from natsfleet.monitor.console.pages.layout import PAGE_ROWS, Cell, LinkedProblem, Paging, Problems, Section, link
+from natsfleet.monitor.console.pages.unknown import format_total
 from natsfleet.monitor.console.trends.recorder import Recorder
 from natsfleet.monitor.problems.watcher import Result
 from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
 from natsfleet.monitor.system.history import History
 from natsfleet.monitor.system.reports import fetch_each
+from natsfleet.shared.problems.formatting import format_count
 from natsfleet.shared.problems.kinds import Problem
 
 T = TypeVar("T")
@@ -33,6 +35,10 @@ class Parameters(Struct, frozen=True, kw_only=True):
     stream: str = ""
     name: str = ""
     cid: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
+    connected: str = ""
+    """When the connection `cid` began. A server that has restarted gives the same numbers to other clients."""
+    start: Annotated[int, Meta(ge=0)] = 0
+    """The sequence from which a stream's page lists its messages."""
     search: str = ""
     sort: str = ""
     offset: Annotated[int, Meta(ge=0, le=OFFSET_MAX)] = 0
@@ -41,6 +47,10 @@ class Parameters(Struct, frozen=True, kw_only=True):
 
 class NotFoundError(Exception):
     """The page's object does not exist. The text is for the operator."""
+
+
+class UnknownError(Exception):
+    """The state of the page's object cannot be found out now. The text is for the operator."""
 
 
 class Context:
@@ -68,6 +78,23 @@ class Context:
         self.trends = trends
         self.silent: set[str] = set()
 
+    def note_absent(self) -> None:
+        """Say that the page lacks the servers that cannot be asked, or the one that the parameters name."""
+        self.silent |= {name for name in self.seen.absent if self.parameters.server in ("", name)}
+
+    def describe_silent(self) -> str:
+        return f"{', '.join(sorted(self.silent))} did not answer"
+
+    def describe_empty(self, text: str = "None were found.") -> str:
+        """Return the text for a list without rows. `text` is true only if every server has answered."""
+        if self.silent:
+            return f"This is unknown: {self.describe_silent()}, and the others have none."
+        return text
+
+    def format_total(self, known: float, formatter: Callable[[float], str] = format_count) -> str:
+        """Format a sum over the servers that have been asked."""
+        return format_total(known, is_complete=not self.silent, formatter=formatter)
+
     async def ask(
         self,
         request_name: str,
@@ -77,6 +104,7 @@ class Context:
     ) -> dict[ServerRef, T]:
         """Query the `targets`, or else the running servers, or the one that the parameters name."""
         if targets is None:
+            self.note_absent()
             targets = [each.ref for name, each in self.seen.servers.items() if self.parameters.server in ("", name)]
         responses = await fetch_each(self.servers, targets, request_name, options, kind)
         self.silent |= {target.name for target in targets if target not in responses}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from natsfleet.monitor.cluster.safe_stop import check_safe_to_stop
-from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell
+from natsfleet.monitor.console.pages.context import Context, UnknownError, server_cell
 from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Action,
@@ -34,7 +34,7 @@ async def drain(context: Context) -> Page:
     reports = list((await context.ask("GROUPZ", {}, JetStreamReport, jetstream_nodes(context))).values())
     reports.sort(key=lambda report: report.name != name)
     if (found := context.seen.servers.get(name)) is None or not reports or reports[0].name != name:
-        raise NotFoundError(f"JetStream on {name} does not answer.")
+        raise UnknownError(f"JetStream on {name} does not answer.")
     verdict, shared = check_safe_to_stop(reports), [each for each in reports[0].groups if len(each.peers) > 1]
     leading = sum(each.replica is not None and each.replica.leader == name for each in shared)
     if not verdict.safe:

@@ -185,8 +185,9 @@ class DeliveryForm(Section, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """`trail` leads from a list to this page."""
+    """`trail` leads from a list to this page. The browser adds `pinned` to its address, to keep the same object."""
 
     title: str
     sections: Sequence[Section]
     trail: Sequence[Cell] = ()
+    pinned: dict[str, str] = {}

@@ -67,7 +67,9 @@ async def leafnodes(context: Context) -> Page:
     columns = [Column("Remote server", "name"), Column("It is a"), Column("Connected to"), Column("Account"), *_TRAFFIC]
     paging = context.paging(len(leaves), "name, account or address", sort=order)
     problems = context.problems(lambda problem: problem.kind in ("LeafnodeMissing", "HubUnreachable"))
-    return Page("Leafnodes", [*problems, Table("Leafnode connections", columns, rows, "None were found.", paging)])
+    return Page(
+        "Leafnodes", [*problems, Table("Leafnode connections", columns, rows, context.describe_empty(), paging)]
+    )
 
 
 async def leafnode(context: Context) -> Page:
@@ -125,7 +127,7 @@ async def _gateway_table(context: Context, name: str) -> Table:
     ]
     columns = [Column("Remote cluster", "name"), Column("Server"), Column("Direction"), *_TRAFFIC, Column("Connected")]
     paging = context.paging(len(found), "cluster, server or address", sort=order)
-    return Table("Gateway connections", columns, rows, "None were found.", paging)
+    return Table("Gateway connections", columns, rows, context.describe_empty(), paging)
 
 
 async def gateways(context: Context) -> Page:

@@ -27,6 +27,7 @@ from natsfleet.monitor.console.pages.layout import (
     link,
 )
 from natsfleet.monitor.console.pages.streams import replica_table
+from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.problems.observation import Server
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.monitor.system.views import Leafz, Statistics
@@ -51,11 +52,6 @@ _COLUMNS: Final = (
     Column("Disk free", is_number=True),
     Column("Started"),
 )
-
-
-def server_tone(context: Context, name: str) -> Tone:
-    """Return the severity of a server's worst problem."""
-    return next((problem.severity for problem in context.result.problems if problem.server == name), "ok")
 
 
 class _Picture:
@@ -98,7 +94,7 @@ def build_topology(context: Context, leafz: Mapping[ServerRef, Leafz]) -> Topolo
     local = seen.servers.get(seen.local_name)
     routed = {route.name for route in local.statistics.routes} if local else set()
     gone = {problem.leafnode: problem.account for problem in context.result.problems if problem.leafnode}
-    names = sorted({seen.local_name, *routed, *seen.missing} - {"", *gone})[:SERVERS_MAX]
+    names = sorted({seen.local_name, *routed, *seen.absent} - {"", *gone})[:SERVERS_MAX]
     statistics = {name: seen.servers[name].statistics for name in names if name in seen.servers}
     leaves = [(ref.name, leaf) for ref, page in leafz.items() if ref.name in names for leaf in page.leafs or ()]
     accounts = {(leaf.is_spoke, leaf.name): leaf.account for _, leaf in leaves}
@@ -111,7 +107,7 @@ def build_topology(context: Context, leafz: Mapping[ServerRef, Leafz]) -> Topolo
     picture.add_row(
         [*((Cell(name, link("gateway", name=name), "ok"), "gateway") for name in gateways), *above], "gateways"
     )
-    picture.add_ring([Cell(name, link("server", server=name), server_tone(context, name)) for name in names])
+    picture.add_ring([Cell(name, link("server", server=name), _state(context, name).tone) for name in names])
     below = [
         leafnode(name, account, "ok")
         for (is_hub, name), account in sorted(accounts.items())
@@ -131,27 +127,27 @@ async def overview(context: Context) -> Page:
     """Show the problems, and then the state of the cluster."""
     seen, summary = context.seen, context.result.summary()
     leafz = await context.ask("LEAFZ", {}, Leafz)
-    running, names = [each.statistics for each in seen.servers.values()], [*seen.missing, *sorted(seen.servers)]
+    running, names = [each.statistics for each in seen.servers.values()], [*seen.absent, *sorted(seen.servers)]
     stored = sum(each.jetstream.stats.storage for each in running if each.jetstream)
     leafnodes = len({leaf.name for page in leafz.values() for leaf in page.leafs or ()})
     totals: dict[str, Value] = {
         "Servers running": Cell(f"{len(running)} of {len(names)}", link("servers")),
-        "Connections": Cell(format_count(sum(each.connections for each in running)), link("connections")),
-        "Subscriptions": format_count(sum(each.subscriptions for each in running)),
-        "Leafnodes": Cell(format_count(leafnodes), link("leafnodes")),
-        "Streams on disk": Cell(format_bytes(stored), link("storage")) if seen.jetstream else "",
+        "Connections": Cell(context.format_total(sum(each.connections for each in running)), link("connections")),
+        "Subscriptions": context.format_total(sum(each.subscriptions for each in running)),
+        "Leafnodes": Cell(context.format_total(leafnodes), link("leafnodes")),
+        "Streams on disk": Cell(context.format_total(stored, format_bytes), link("storage")) if seen.jetstream else "",
         "Slow consumers": Cell(
-            format_count(sum(each.slow_consumers for each in running)), link("closed", search="Slow Consumer")
+            context.format_total(sum(each.slow_consumers for each in running)), link("closed", search="Slow Consumer")
         ),
     }
     note = f"There are {summary.omitted} more of the same kinds." if summary.omitted else ""
+    if not summary.problems and not context.silent:
+        note = "Nothing is wrong."
     rows = [_row(context, name) for name in names[:OVERVIEW_SERVERS_MAX]]
     more = Cell(f"All {len(names)} servers", link("servers")) if len(names) > len(rows) else None
     topology = build_topology(context, leafz)
     sections = [
-        Problems(
-            "Problems", context.link_problems(summary.problems), note if summary.problems else "Nothing is wrong."
-        ),
+        Problems("Problems", context.link_problems(summary.problems), note),
         Facts("Totals", totals, is_large=True),
         *charts.build_charts(context, names, charts.MESSAGES, height=max(topology.height, charts.HEIGHT)),
         topology,
@@ -164,7 +160,7 @@ async def overview(context: Context) -> Page:
 async def servers(context: Context) -> Page:
     """List the servers, and the state of the meta group."""
     seen, sort = context.seen, context.parameters.sort
-    names = list(filter(context.matches, [*seen.missing, *sorted(seen.servers)]))
+    names = list(filter(context.matches, [*seen.absent, *sorted(seen.servers)]))
     if sort in ("connections", "subscriptions", "slow_consumers"):
         statistics = {name: each.statistics for name, each in seen.servers.items()}
         names.sort(key=lambda name: -getattr(statistics.get(name, Statistics()), sort))
@@ -185,7 +181,7 @@ async def server(context: Context) -> Page:
     found, problems = context.seen.servers.get(name), context.problems(lambda problem: problem.server == name)
     history = charts.build_charts(context, [name], charts.MESSAGES, charts.CONNECTIONS, charts.CPU, charts.MEMORY)
     if found is None:
-        if name not in context.seen.missing:
+        if name not in {*context.seen.absent, *context.seen.missing}:
             raise NotFoundError(f"No server is named {name}.")
         return Page(f"Server {name}", [*problems, *history], _TRAIL)
     report, statistics = _report(context, name), found.statistics
@@ -228,7 +224,7 @@ def _tables(found: Server, report: JetStreamReport | None) -> list[Section]:
     expiries = sorted(found.router.expiries if found.router else (), key=lambda expiry: expiry.time_s)[:20]
     credentials = [[expiry.name, expiry.kind.replace("_", " "), _time(expiry.time_s)] for expiry in expiries]
     usage = [Column(title, is_number=True) for title in ("Memory", "CPU time", "Descriptors")]
-    traffic = [Column(title, is_number=True) for title in ("Messages sent", "Messages received")]
+    traffic = [Column(title, is_number=True) for title in ("Messages to it", "Messages from it")]
     tables = [
         Table("Routes", [Column("Server"), *traffic], peers, ""),
         Table("Roles", [Column("Role"), *usage, Column("Started")], roles, ""),
@@ -258,10 +254,26 @@ def _free_space(report: JetStreamReport | None) -> str:
 
 
 def _state(context: Context, name: str) -> Cell:
-    tone = server_tone(context, name)
-    if name not in context.seen.servers:
+    seen = context.seen
+    if name in seen.missing:
         return Cell("down", tone="critical")
-    return Cell("healthy" if tone == "ok" else "has a problem", tone=tone)
+    if name not in seen.servers:
+        return Cell(UNKNOWN, tone="warning")
+    worst = next((problem for problem in context.result.problems if problem.server == name), None)
+    if _lacks_quorum(context, name) and (worst is None or worst.severity != "critical"):
+        # A node that is only slow to answer may still vote.
+        is_certain = set(seen.late) <= set(seen.missing)
+        return Cell("has no quorum", tone="critical") if is_certain else Cell(UNKNOWN, tone="warning")
+    if worst is not None:
+        return Cell("has a problem", tone=worst.severity)
+    # The checks do not cover a nats-server.
+    return Cell("healthy" if seen.servers[name].router else "running", tone="ok")
+
+
+def _lacks_quorum(context: Context, name: str) -> bool:
+    """Return whether the server is in a group without a quorum. That problem names the group, and no server."""
+    stuck = [group for group in context.seen.groups if not group.has_quorum and not group.is_electing]
+    return any(replica.server == name for group in stuck for replica in group.replicas)
 
 
 def _row(context: Context, name: str) -> list[Value]:

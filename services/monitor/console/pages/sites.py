@@ -19,6 +19,7 @@ from natsfleet.monitor.console.pages.layout import (
     Value,
     link,
 )
+from natsfleet.monitor.console.pages.unknown import UNKNOWN, format_exact, format_total
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.shared.problems.formatting import format_bytes, format_count, format_duration
 from natsfleet.shared.problems.kinds import KINDS
@@ -70,6 +71,7 @@ def _list_routers(context: Context) -> list[RouterReport]:
 
 def _list_sites(context: Context) -> list[EdgeSite]:
     """Return each site once. The hub's nodes learn at different times that an invited one has joined."""
+    context.note_absent()
     routers = _list_routers(context)
     known = merge_sites(routers)
     names = {site.name for site in known}
@@ -115,18 +117,23 @@ def _state(rated: _Rated) -> Cell:
     return Cell(f"disconnected, {state.text}", tone=state.tone) if is_hidden else state
 
 
-def _disk(status: SiteStatus) -> Value:
+def _disk(site: EdgeSite, status: SiteStatus) -> Value:
     if not status.disk_total_bytes:
         return ""
+    if not site.is_connected:
+        return UNKNOWN
     text = f"{format_bytes(status.disk_free_bytes)} of {format_bytes(status.disk_total_bytes)}"
     return Cell(text, tone="warning" if status.is_disk_low else "")
 
 
 def _unsent(site: EdgeSite, count: int) -> str:
-    """A site that is away may have stored more since its last status."""
-    if site.is_connected:
-        return f"{count:,}"
-    return f"at least {count:,}" if count else "unknown"
+    return format_total(count, is_complete=site.is_counted, formatter=format_exact)
+
+
+def _sum_unsent(context: Context, known: Iterable[EdgeSite]) -> str:
+    joined = [site for site in known if site.reason != _INVITED]
+    reported = sum(site.status.unsent for site in joined if site.status)
+    return format_total(reported, is_complete=not context.silent and all(site.is_counted for site in joined))
 
 
 def _age(site: EdgeSite, aged: AgedBacklog) -> Value:
@@ -140,10 +147,11 @@ def _age(site: EdgeSite, aged: AgedBacklog) -> Value:
 
 def _row(context: Context, rated: _Rated) -> list[Value]:
     site, status = rated.site, rated.site.status
-    figures: list[Value] = ["", "", "", ""]
+    figures: list[Value] = ["", "" if site.reason == _INVITED else UNKNOWN, "", ""]
     if status is not None:
         age = _age(site, rated.backlogs[0]) if rated.backlogs else ""
-        figures = [_disk(status), _unsent(site, status.unsent), age, format_count(status.problems_total)]
+        problems = format_count(status.problems_total) if site.is_connected else UNKNOWN
+        figures = [_disk(site, status), _unsent(site, status.unsent), age, problems]
     return [
         Cell(site.label, link("leafnode", name=site.label, account=site.account)),
         _state(rated),
@@ -159,10 +167,10 @@ async def sites(context: Context) -> Page:
     known = _list_sites(context)
     rated = _rate(context, known)
     totals: dict[str, Value] = {
-        "Sites": f"{len(rated):,}",
+        "Sites": context.format_total(len(rated), format_exact),
         "Disconnected": f"{sum(not site.is_connected and site.reason != _INVITED for site in known):,}",
-        "Near max_age": f"{sum(each.trouble == Trouble.EXPIRING for each in rated):,}",
-        "Unsent messages": format_count(sum(site.status.unsent for site in known if site.status)),
+        "Near max_age": context.format_total(sum(each.trouble == Trouble.EXPIRING for each in rated), format_exact),
+        "Unsent messages": _sum_unsent(context, known),
     }
     found = [
         each
@@ -179,7 +187,7 @@ async def sites(context: Context) -> Page:
     found.sort(key=lambda each: (_rank(each) if order == "state" else (), each.site.label, each.site.account))
     rows = [_row(context, each) for each in context.page_of(found)]
     paging = context.paging(len(found), "name, state, account, version or settings", sort=order)
-    table = Table("Edge sites", _COLUMNS, rows, "None were found.", paging)
+    table = Table("Edge sites", _COLUMNS, rows, context.describe_empty(), paging)
     return Page("Sites", [Facts("Totals", totals, is_large=True), table])
 
 
@@ -199,8 +207,8 @@ def describe_site(context: Context, *, name: str, account: str) -> list[Section]
         "Last status": _time(site.reported_s) if status else "none; nats-server and earlier releases send none",
     }
     if status is None:
-        return [Facts("Site", facts)]
-    facts |= {"Disk free": _disk(status), "Unsent messages": _unsent(site, status.unsent)}
+        return [Facts("Site", facts | {"Unsent messages": UNKNOWN})]
+    facts |= {"Disk free": _disk(site, status), "Unsent messages": _unsent(site, status.unsent)}
     columns = [Column(title, is_number=title != "Stream") for title in ("Stream", "Unsent", "Oldest unsent", "max_age")]
     backlogs: list[list[Value]] = [
         [
@@ -214,10 +222,11 @@ def describe_site(context: Context, *, name: str, account: str) -> list[Section]
     problems: list[list[Value]] = [[_kind(each), each.title] for each in status.problems]
     more = status.problems_total - len(problems)
     problems += [["", f"The site's own console has {more:,} more."]] if more > 0 else []
+    none = "The site reports none." if site.is_connected else "This is unknown. The site's last status had none."
     return [
         Facts("Site", facts),
-        Table("Streams that the hub reads", columns, backlogs, "The site reports none."),
-        Table("Problems at the site", [Column("Kind"), Column("Problem")], problems, "The site reports none."),
+        Table("Streams that the hub reads", columns, backlogs, none),
+        Table("Problems at the site", [Column("Kind"), Column("Problem")], problems, none),
     ]
 
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from natsfleet.monitor.console.pages.context import Context, server_cell
 from natsfleet.monitor.console.pages.layout import PAGE_ROWS, Cell, Column, Page, Table, Value, link
 from natsfleet.monitor.console.pages.streams import jetstream_nodes, list_streams
+from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.monitor.system.jsz import AccountUsage, Jsz
 from natsfleet.shared.problems.formatting import format_bytes
@@ -36,14 +37,13 @@ async def storage(context: Context) -> Page:
     usage, streams = await asyncio.gather(
         context.ask("JSZ", {"accounts": True, "limit": ACCOUNTS_MAX}, Jsz, nodes), list_streams(context, options, nodes)
     )
-    context.silent |= {name for name in context.seen.missing if server in ("", name)}
     largest: list[list[Value]] = [
         [
             Cell(row.name, link("stream", account=row.account, stream=row.name)),
             context.account_cell(row.account),
             row.storage,
             str(row.replicas),
-            usage_cell(row.bytes, row.max_bytes),
+            usage_cell(row.bytes, row.max_bytes) if row.leader else UNKNOWN,
         ]
         for row in first_streams(streams.rows, "bytes", LARGEST_MAX)
     ]
@@ -56,7 +56,7 @@ async def storage(context: Context) -> Page:
             "Largest streams",
             [*columns, Column("Size of a replica", is_number=True)],
             largest,
-            "There is no stream.",
+            context.describe_empty("There is no stream."),
             more=more,
         ),
     ]
@@ -79,8 +79,14 @@ def _server_table(context: Context, usage: dict[ServerRef, Jsz]) -> Table:
             ]
         )
     titles = "File system", "File streams", "Reserved by max_bytes", "WAL", "Memory streams"
+    for name in sorted(context.silent - {ref.name for ref in usage}):
+        rows.append([server_cell(name), *[UNKNOWN] * len(titles)])
     columns = [Column("Server"), *(Column(title, is_number=True) for title in titles)]
     return Table("Servers", columns, rows, "JetStream is not running.")
+
+
+def _total_cell(context: Context, used: int, limit: int) -> Value:
+    return context.format_total(used, format_bytes) if context.silent else usage_cell(used, limit)
 
 
 def _account_table(context: Context, usage: dict[ServerRef, Jsz]) -> Table:
@@ -93,8 +99,8 @@ def _account_table(context: Context, usage: dict[ServerRef, Jsz]) -> Table:
     rows: list[list[Value]] = [
         [
             Cell(context.account_name(each.id), link("storage", server=server, account=each.id)),
-            usage_cell(each.storage, 0 if server else each.reserved_storage),
-            usage_cell(each.memory, 0 if server else each.reserved_memory),
+            _total_cell(context, each.storage, 0 if server else each.reserved_storage),
+            _total_cell(context, each.memory, 0 if server else each.reserved_memory),
         ]
         for each in context.page_of(sorted(totals.values(), key=lambda each: (-each.storage, -each.memory, each.id)))
     ]
@@ -104,4 +110,6 @@ def _account_table(context: Context, usage: dict[ServerRef, Jsz]) -> Table:
         if len(totals) > PAGE_ROWS or context.parameters.search
         else None
     )
-    return Table("Accounts" if server else "Accounts, with all replicas", columns, rows, "None were found.", paging)
+    return Table(
+        "Accounts" if server else "Accounts, with all replicas", columns, rows, context.describe_empty(), paging
+    )

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 from natsfleet.monitor.cluster.quorum import GroupQuorum, compute_quorums
 from natsfleet.monitor.console.pages import charts
 from natsfleet.monitor.console.pages.configuration import describe_settings
-from natsfleet.monitor.console.pages.context import Context, NotFoundError, server_cell, time_cell
+from natsfleet.monitor.console.pages.context import Context, NotFoundError, UnknownError, server_cell, time_cell
 from natsfleet.monitor.console.pages.forms import consumer_actions, create_action, stream_tools
 from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
@@ -24,6 +25,7 @@ from natsfleet.monitor.console.pages.layout import (
     Value,
     link,
 )
+from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.console.settings import Kind, kind_of
 from natsfleet.monitor.console.trends.followed import Target
 from natsfleet.monitor.system.client import ServerRef
@@ -74,12 +76,17 @@ class FoundStream(NamedTuple):
     row: StreamRow
     detail: StreamDetail
 
+    def describe_no_consumers(self, text: str) -> str:
+        """Return the text for an empty list of consumers. Only a leader lists them."""
+        return text if self.row.leader else "The stream has no leader, so its consumers are unknown."
+
 
 def jetstream_nodes(context: Context) -> list[ServerRef]:
     return [ServerRef(report.reachable.get(report.name, ""), report.name) for report in context.seen.jetstream]
 
 
 async def _ask(context: Context, options: StreamzOptions, nodes: Sequence[ServerRef] | None = None) -> list[Streamz]:
+    context.silent |= {name for name in context.seen.absent_jetstream if context.parameters.server in ("", name)}
     targets = jetstream_nodes(context) if nodes is None else nodes
     return list((await context.ask("STREAMZ", msgspec.to_builtins(options), Streamz, targets)).values())
 
@@ -128,13 +135,25 @@ async def stream_table(context: Context, *, buckets: bool = False) -> Table:
             _leader(row),
             row.storage + (", objects" if row.name.startswith("OBJ_") else ", keys") * buckets,
             str(row.replicas),
-            *((format_count(row.messages), format_bytes(row.bytes), f"{row.consumers:,}") if row.leader else ()),
+            *_format_figures(row),
         ]
         for row in context.page_of(first_streams(found.rows, order, end))
     ]
     title, total = "Buckets" if buckets else "Streams", found.total
     empty = f"No {title.lower()} were found." if context.seen.jetstream else "JetStream is not running on this node."
-    return Table(title, _STREAM_COLUMNS, rows, empty, context.paging(total, "name, account or subject", sort=order))
+    return Table(
+        title,
+        _STREAM_COLUMNS,
+        rows,
+        context.describe_empty(empty),
+        context.paging(total, "name, account or subject", sort=order),
+    )
+
+
+def _format_figures(row: StreamRow) -> list[str]:
+    if not row.leader:
+        return [UNKNOWN, UNKNOWN, UNKNOWN]
+    return [format_count(row.messages), format_bytes(row.bytes), f"{row.consumers:,}"]
 
 
 async def streams(context: Context) -> Page:
@@ -174,6 +193,8 @@ async def stream(context: Context) -> Page:
     if row.leader:
         facts |= {"Messages": f"{row.messages:,}", "Size": format_bytes(row.bytes)}
         facts |= {"Sequences": f"{detail.first_seq:,} to {detail.last_seq:,}" if row.messages else ""}
+    else:
+        facts |= {"Messages": UNKNOWN, "Size": UNKNOWN}
     facts |= {"Last message": time_cell(detail.last_time), "Created": time_cell(detail.created)}
     facts |= {"Subjects": " ".join(detail.subjects)}
     samples = await context.trends.follow(
@@ -182,14 +203,19 @@ async def stream(context: Context) -> Page:
     consumers = [consumer_row(account, name, each) for each in detail.consumers]
     paging = context.paging(detail.consumers_found, "name or description", sort=order)
     groups = await _quorums(context, row)
+    tools = stream_tools(row, detail, context.account_name(account))
+    if parameters.start:  # A consumer of a bucket waits for messages, and not for keys or objects.
+        tools = replace(tools, title="Messages", browser="messages")
     sections = [
         *context.problems(lambda problem: (problem.account, problem.stream) == (account, name)),
         Facts("State", facts),
         *charts.build_trends(context, samples, *charts.STREAM),
         *(catch_up_table(group) for group in groups if group.catching_up),
         *_origin_tables(account, detail),
-        stream_tools(row, detail, context.account_name(account)),
-        Table("Consumers", CONSUMER_COLUMNS, consumers, "No consumers were found.", paging),
+        tools,
+        Table(
+            "Consumers", CONSUMER_COLUMNS, consumers, found.describe_no_consumers("No consumers were found."), paging
+        ),
         *(replica_table("Replicas", group) for group in groups),
         describe_settings(kind_of(name), detail.config),
     ]
@@ -203,7 +229,7 @@ async def consumer(context: Context) -> Page:
     account, stream, name = context.parameters.account, context.parameters.stream, context.parameters.name
     found = await find_stream(context, StreamzOptions(account=account, stream=stream, consumer=name, limit=1))
     if found is not None and not found.row.leader:
-        raise NotFoundError(f"Stream {stream} has no leader, so the state of its consumers is unknown.")
+        raise UnknownError(f"Stream {stream} has no leader, so the state of its consumers is unknown.")
     if not name or found is None or not found.detail.consumers:
         raise NotFoundError(f"Stream {stream} of account {account} has no consumer {name}.")
     row = found.detail.consumers[0]
@@ -248,13 +274,25 @@ async def consumer(context: Context) -> Page:
 def _backlog_links(account: str, stream: str, row: ConsumerRow) -> dict[str, Value]:
     """Link to the message that a consumer is stuck at, and to the clients that ask for its messages."""
     status, config = row.status, row.config if isinstance(row.config, dict) else {}
-    seq = (status.trend.failing_seq if status.trend else 0) or row.ack_floor_seq + 1
     subject = config.get("deliver_subject") or f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{status.name}"
-    waiting = Cell(f"From sequence {seq:,}", link("stream", account=account, stream=stream, start=seq))
+    filters = " ".join(config.get("filter_subjects") or [config.get("filter_subject", "")])
+    seq = _find_first_waiting(row)
+    text = f"From sequence {seq:,}"
+    if status.num_ack_pending and seq < row.delivered_seq:
+        text += f"; some up to {row.delivered_seq:,} may be acknowledged"
+    waiting = Cell(text, link("stream", account=account, stream=stream, start=seq, subject=filters))
     return {
         "Waiting messages": waiting if status.num_pending or status.num_ack_pending else "",
         "Clients": Cell("Who reads it", link("subject", account=account, name=subject)),
     }
+
+
+def _find_first_waiting(row: ConsumerRow) -> int:
+    if row.status.trend is not None and row.status.trend.failing_seq:
+        return row.status.trend.failing_seq
+    if row.status.num_ack_pending:
+        return row.ack_floor_seq + 1
+    return row.delivered_seq + 1
 
 
 def consumer_row(account: str, stream: str, row: ConsumerRow) -> list[Value]:
@@ -287,13 +325,19 @@ def catch_up_table(group: GroupQuorum) -> Table:
     return Table("Catching up", columns, rows, "")
 
 
+def _describe_role(group: GroupQuorum, server: str) -> str:
+    if not group.leader:
+        return UNKNOWN
+    return "leader" if server == group.leader else "follower"
+
+
 def replica_table(title: str, group: GroupQuorum) -> Table:
     rows: list[list[Value]] = [
         [
             server_cell(each.server),
-            "leader" if each.server == group.leader else "follower",
+            _describe_role(group, each.server),
             Cell(each.problem, tone="warning") if each.problem else Cell("current", tone="ok"),
-            f"{each.lag:,}",
+            UNKNOWN if each.lag is None else f"{each.lag:,}",
         ]
         for each in group.replicas
     ]
@@ -322,7 +366,7 @@ def _origin_tables(account: str, detail: StreamDetail) -> list[Section]:
             Cell(each.name, "" if each.external.api else _stream_link(account, each.name)),
             each.external.api,
             Cell(each.problem, tone="warning") if each.problem else Cell("connected", tone="ok"),
-            f"{each.lag:,}",
+            UNKNOWN if each.problem else f"{each.lag:,}",
         ]
         for each in sorted(detail.sources, key=lambda each: not each.problem)[:PAGE_ROWS]
     ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from math import nan
+from math import isnan, nan
 from typing import Final, Literal, NamedTuple
 
 from natsfleet.monitor.system.series import HISTORY_S, Series
@@ -33,6 +33,15 @@ class Figures(NamedTuple):
     unacknowledged: float = nan
     consumers: float = nan
 
+    @property
+    def is_unknown(self) -> bool:
+        return all(isnan(figure) for figure in self[1:])
+
+
+def _create_series() -> Series:
+    peak_columns = [Figures._fields.index(name) for name in ("size", "backlog", "unacknowledged")]
+    return Series(len(Figures._fields), peak_columns)
+
 
 class Record:
     """The figures of one target. It is on one of the `servers`, and was last found on `server`."""
@@ -43,16 +52,21 @@ class Record:
         self.viewed_s = 0.0
         self.asked_s = 0.0
         self._created = ""
-        self._series = Series(len(Figures._fields))
+        self._series = _create_series()
 
     def add(self, figures: Figures, *, created: str) -> None:
         self.check_identity(created)
         self._series.add(figures)
 
+    def add_unknown(self, time_s: float) -> None:
+        """Note that no server has the figures, so that the last ones do not pass for the present."""
+        self._series.add(Figures(time_s))
+
     def check_identity(self, created: str) -> None:
         """Forget the figures of an earlier stream or consumer that had the same name."""
         if created != self._created:
-            self._created, self._series = created, Series(len(Figures._fields))
+            self._created = created
+            self._series = _create_series()
 
     @property
     def latest(self) -> Figures | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
-from math import nan
+from math import isnan, nan
 from typing import Final, NamedTuple
 
 import msgspec
@@ -57,10 +57,11 @@ class _Round:
                 record.server = found.server
                 record.add(found.figures, created=found.created)
                 return
+        record.add_unknown(time.time())
 
     async def _read_stream(self, server: ServerRef, target: Target, record: Record) -> _Measurement | None:
         latest = record.latest
-        is_compared = latest is None or latest.consumers <= COMPARED_CONSUMERS_MAX
+        is_compared = latest is None or isnan(latest.consumers) or latest.consumers <= COMPARED_CONSUMERS_MAX
         options = StreamzOptions(
             account=target.account,
             stream=target.stream,
@@ -98,7 +99,7 @@ class _Round:
         for site in router.connected_leafnodes if router else ():
             if (site.label, site.account) == (target.name, target.account) and (status := site.status):
                 used = status.disk_total_bytes - status.disk_free_bytes if status.disk_total_bytes else nan
-                figures = figures._replace(size=used, backlog=status.unsent)
+                figures = figures._replace(size=used, backlog=status.unsent if site.is_counted else nan)
         return _Measurement(figures, server.name)
 
 
@@ -120,6 +121,7 @@ class Recorder:
         record.server, record.servers = server, [each.name for each in servers]
         if self._rounds is None or self._rounds.done():
             self._rounds = asyncio.create_task(self._run_rounds())
+        record.check_identity(created)
         self._start(_Round(self._client, servers), target, record)
         if measuring := self._measuring.get(record):
             await asyncio.wait([measuring], timeout=PATIENCE_S)

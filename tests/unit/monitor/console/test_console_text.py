@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from natsfleet.monitor.console import settings
 from natsfleet.monitor.console.endpoints import render_shell
+from natsfleet.monitor.console.login.applied import report_applied
 from natsfleet.monitor.console.login.payloads import describe, to_bytes, to_editable
 from natsfleet.monitor.console.pages.configuration import describe_settings
 from natsfleet.monitor.console.pages.runbook import _read_entries, parse_entry
@@ -63,6 +64,14 @@ def test_ambiguous_or_invalid_number_is_refused(text):
     for parse in (settings.parse_size, settings.parse_duration, settings.parse_count):
         with pytest.raises(CommandError):
             parse(text)
+
+
+def test_setting_that_the_server_has_adjusted_is_named():
+    wanted = {"ack_wait": 60 * 10**9, "max_deliver": 3, "max_ack_pending": 0}
+    stored = wanted | {"max_ack_pending": 1000}
+    assert report_applied("consumer", "Done.", wanted=wanted, stored=stored).outcome == "Done."
+    adjusted = report_applied("consumer", "Done.", wanted=wanted, stored=stored | {"ack_wait": 10**9})
+    assert adjusted.is_warning and adjusted.outcome.endswith("Wait for an ack is 1s instead of 1m.")
 
 
 def test_each_kind_of_problem_has_a_runbook_page():

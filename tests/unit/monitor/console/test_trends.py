@@ -5,9 +5,9 @@ import json
 from math import isnan, nan
 from xml.etree.ElementTree import fromstring
 
-from natsfleet.monitor.console.pages.charts import Line, sum_steps
 from natsfleet.monitor.console.pages.drawing import draw_lines
 from natsfleet.monitor.console.trends import recorder
+from natsfleet.monitor.console.trends.curves import Line, Total, build_curve
 from natsfleet.monitor.console.trends.followed import FOLLOWED_MAX, Figures, Followed, Record, Target
 from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
 from natsfleet.monitor.system.series import HISTORY_S
@@ -88,7 +88,27 @@ def test_rounds_go_on_without_a_viewer_find_a_new_leader_and_spare_a_stream_with
 
 def test_rate_survives_a_reset_counter_and_skips_unknown_figures():
     samples = [Figures(20 * at, in_msgs=total) for at, total in enumerate((1000, 1200, 40, nan, 500, 600))]
-    assert sum_steps([samples], Line("in_msgs", "", is_counter=True), 100) == {4: 10, 3: 2, 0: 5}
+    peaks = build_curve([samples], Line("in_msgs", "", is_counter=True), 100).peaks
+    assert {step: total.known for step, total in peaks.items()} == {4: 10, 3: 2, 0: 5}
+
+
+def test_peak_of_one_second_never_shrinks_and_is_not_taken_for_the_present():
+    record, backlogs, rates = Record(), [], []
+    for second in range(90):
+        record.add(Figures(second, in_msgs=3000 * (second >= 13), backlog=3000 * (second == 13)), created="")
+        backlogs.append(build_curve([record.samples()], Line("backlog", ""), second))
+        rates.append(build_curve([record.samples()], Line("in_msgs", "", is_counter=True), second))
+    assert {max(curve.peaks.values()).known for curve in backlogs[13:]} == {3000}
+    assert {curve.latest for curve in backlogs[14:]} == {Total(0, is_complete=True)}
+    highest = [max(curve.peaks.values()).known for curve in rates[18:]]
+    assert highest == sorted(highest) and highest[0] > 0
+
+
+def test_sum_is_incomplete_once_a_server_is_silent_but_not_before_it_has_joined():
+    steady = [Figures(second, size=1) for second in range(0, 101, 10)]
+    curve = build_curve([steady, [Figures(50, size=2)]], Line("size", ""), 100)
+    assert [curve.peaks[step] for step in (4, 2, 0)] == [Total(1, True), Total(3, True), Total(1, False)]
+    assert curve.latest == Total(1, is_complete=False)
 
 
 def test_line_spans_the_axes_and_has_a_gap_where_steps_are_missing():

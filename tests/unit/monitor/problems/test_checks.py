@@ -7,7 +7,8 @@ import yaml
 from msgspec.structs import replace
 
 from natsfleet.monitor.cluster.quorum import compute_quorums
-from natsfleet.monitor.console.pages.charts import MESSAGES, sum_steps
+from natsfleet.monitor.console.pages.charts import MESSAGES
+from natsfleet.monitor.console.trends.curves import build_curve
 from natsfleet.monitor.problems.checks import find_problems
 from natsfleet.monitor.problems.observation import Observation, Server
 from natsfleet.monitor.system.client import ServerRef
@@ -100,7 +101,8 @@ def test_history_is_bounded_and_covers_an_hour_whatever_the_rate_of_heartbeats()
         history.record(heartbeat("n1", 7 * (second % 5000)), NOW_S + second, local_name="n1")
     samples = history.samples("n1")
     assert len(history.last_heard_s()) == SERVERS_MAX + 1 and 360 < len(samples) < 410
-    rates = sum_steps([samples, samples], MESSAGES.lines[0], NOW_S + 2 * HISTORY_S)
+    curve = build_curve([samples, samples], MESSAGES.lines[0], NOW_S + 2 * HISTORY_S)
+    rates = {step: total.known for step, total in curve.peaks.items()}
     assert len(rates) >= 179 and max(rates.values()) == rates[0] == 14 and min(rates.values()) >= 0
 
 
