@@ -28,6 +28,7 @@ from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, L
 from natsfleet.shared.process.maintenance import ReloadResponse
 from natsfleet.shared.system.removal import Removal
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from natsfleet.tools.arguments import parse_required_items
 from natsfleet.tools.command import progress, run_command
 from natsfleet.tools.removal import remove_nodes
 from natsfleet.tools.spread import SystemResponse, spread_clients
@@ -94,7 +95,11 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("node", nargs="?", help="the server_name of the node (default: the local one)")
     parser.add_argument("more_nodes", nargs="*", metavar="node", help="remove: further nodes to remove together")
     parser.add_argument(
-        "--keep", action="append", metavar="NODE,...", help="remove: remove all other nodes of these nodes' cluster"
+        "--keep",
+        action="extend",
+        type=parse_required_items,
+        metavar="NODE,...",
+        help="remove: remove all other nodes of these nodes' cluster",
     )
     parser.add_argument(
         "--force", action="store_true", help="remove: give up the messages that only nodes that are down have"
@@ -123,10 +128,10 @@ def main(arguments: list[str]) -> int:
 
 def _parse_removal(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Removal:
     nodes = () if options.node is None else (options.node, *options.more_nodes)
-    keep = () if options.keep is None else tuple(",".join(options.keep).split(","))
+    keep = () if options.keep is None else tuple(options.keep)
     if bool(nodes) == bool(keep):
         parser.error("remove needs either the names of the nodes or --keep")
-    if not all((*nodes, *keep)):
+    if not all(nodes):
         parser.error("the name of a node is empty")
     return Removal(nodes=nodes, keep=keep, force=options.force)
 

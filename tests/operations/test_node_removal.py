@@ -157,7 +157,7 @@ async def test_dead_node_is_removed_without_a_spare_one(tmp_path):
     [
         (["remove"], "either the names of the nodes or --keep"),
         (["remove", "n1", "--keep=n2"], "either the names of the nodes or --keep"),
-        (["remove", "--keep=n1,"], "the name of a node is empty"),
+        (["remove", "--keep=n1,"], "'n1,' has an empty item"),
         (["drain", "n1", "n2"], "only remove takes"),
     ],
 )

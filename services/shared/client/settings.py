@@ -15,11 +15,11 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.config.units import DurationError, parse_duration_ns
 from natsfleet.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
 from natsfleet.shared.subjects.tokens import is_valid_literal_subject
 from natsfleet.shared.telemetry.redaction import repr_without
 from natsfleet.shared.wire.text_files import decode_text
+from natsfleet.shared.wire.typed_values import InvalidValueError, parse_duration
 from natsfleet.shared.wire.untrusted_json import decode_json
 
 DEFAULT_PORT: Final = 4222
@@ -100,8 +100,8 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
         if not self.timeout:
             return DEFAULT_TIMEOUT_S
         try:
-            seconds = parse_duration_ns(self.timeout + "s" * self.timeout[-1].isdigit()) / 1e9
-        except DurationError:
+            seconds = parse_duration(self.timeout, allows_bare_seconds=True) / 1e9
+        except InvalidValueError:
             seconds = 0
         if seconds <= 0:
             raise CommandError(f"the timeout {self.timeout!r} is not a positive duration such as 30s")

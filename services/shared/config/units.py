@@ -71,11 +71,8 @@ class DurationError(ValueError):
     """An invalid duration. The message matches Go's."""
 
 
-def parse_duration_ns(text: str, *, with_days: bool = False) -> int:
-    """Parse a Go duration such as `1h30m`, `1.5s`, `-10ms` or `0`. Raise DurationError if it is invalid.
-
-    `with_days` adds the unit `d`, which Go lacks.
-    """
+def parse_duration_ns(text: str) -> int:
+    """Parse a Go duration such as `1h30m`, `1.5s`, `-10ms` or `0`. Raise DurationError if it is invalid."""
     negative = text.startswith("-")
     rest = text[1:] if text[:1] in ("-", "+") else text
     if rest == "0":
@@ -89,7 +86,7 @@ def parse_duration_ns(text: str, *, with_days: bool = False) -> int:
             raise DurationError(f"time: invalid duration {quote(text)}")
         if not unit:
             raise DurationError(f"time: missing unit in duration {quote(text)}")
-        scale = 24 * HOUR if with_days and unit == "d" else _DURATION_UNITS.get(unit)
+        scale = _DURATION_UNITS.get(unit)
         if scale is None:
             raise DurationError(f"time: unknown unit {quote(unit)} in duration {quote(text)}")
         if len(whole.lstrip("0")) > 19:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
-import re
 from datetime import timedelta
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,6 +12,7 @@ from natsfleet.shared.client.client import connect
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.settings import add_connection_options, resolve_settings
 from natsfleet.shared.process.command_line import command_parser
+from natsfleet.tools.arguments import parse_whole_seconds
 from natsfleet.tools.backup import upkeep
 from natsfleet.tools.backup.backup import Backup, BackupResult
 from natsfleet.tools.backup.deployment import Deployment, open_deployment
@@ -30,8 +29,6 @@ from natsfleet.tools.backup.options import (
 from natsfleet.tools.backup.repository import Repository, initialize
 from natsfleet.tools.command import run_command
 from natsfleet.tools.tasks import run_async
-
-_UNIT_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 
 
 def main(arguments: list[str]) -> int:
@@ -166,6 +163,7 @@ def _prune(arguments: list[str]) -> int:
 
 
 def _parse_age(text: str) -> timedelta:
-    if (found := re.fullmatch(r"([1-9][0-9]{0,7})([smhdw])", text)) is None:
+    seconds = parse_whole_seconds(text)
+    if not seconds:
         raise argparse.ArgumentTypeError(f"{text!r} is not an age such as 90m, 36h, 30d or 8w")
-    return timedelta(seconds=int(found[1]) * _UNIT_S[found[2]])
+    return timedelta(seconds=seconds)

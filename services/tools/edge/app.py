@@ -11,12 +11,12 @@ from typing import Final
 
 from natsfleet.shared.client.client import connect
 from natsfleet.shared.client.settings import add_connection_options
-from natsfleet.shared.config.units import SECOND, DurationError, parse_duration_ns
 from natsfleet.shared.process.command_line import EXIT_CODES, add_json_option, command_parser, format_epilog
 from natsfleet.shared.process.local_nodes import DATA_DIR_VARIABLE
 from natsfleet.shared.system.enrolment import AddSite
 from natsfleet.shared.wire.edge import NAME_CHARS_MAX
 from natsfleet.tools.admin import choose_connection
+from natsfleet.tools.arguments import parse_items, parse_whole_seconds
 from natsfleet.tools.command import run_command
 from natsfleet.tools.edge import hub, settings_commands
 from natsfleet.tools.edge.join import set_up_site
@@ -84,6 +84,7 @@ def build_parser() -> argparse.ArgumentParser:
     add.add_argument(
         "--hub",
         default=os.environ.get(HUB_VARIABLE, ""),
+        type=parse_items,
         metavar="HOST:PORT,...",
         help=f"the leafnode ports as the site reaches them, or wss:// URLs "
         f"(default: ${HUB_VARIABLE}, or the node's own address)",
@@ -140,10 +141,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _parse_lifetime(text: str) -> int:
-    try:
-        seconds = parse_duration_ns(text, with_days=True) // SECOND
-    except DurationError:
-        seconds = 0
+    seconds = parse_whole_seconds(text)
     if not 0 < seconds <= LIFETIME_MAX_DAYS * 24 * 3600:
         raise argparse.ArgumentTypeError(f"{text!r} is not a duration from 1s to {LIFETIME_MAX_DAYS}d")
     return seconds
@@ -162,7 +160,7 @@ async def _manage(options: argparse.Namespace) -> Mapping[str, object]:
             group=options.group,
             lifetime_s=options.expires,
             replaces=options.replace,
-            urls=[url.strip() for url in options.hub.split(",") if url.strip()],
+            urls=options.hub,
             allows_plaintext=options.no_tls,
         )
         if options.nats_server is not None:

@@ -10,7 +10,6 @@ from typing import Final, Protocol
 
 from natsfleet.shared.client.client import Client
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.config.units import SECOND, DurationError, parse_duration_ns
 from natsfleet.shared.system.site_settings import (
     PARALLEL_DEFAULT,
     PARALLEL_MAX,
@@ -20,6 +19,7 @@ from natsfleet.shared.system.site_settings import (
 )
 from natsfleet.shared.wire.site_settings import CONFIRM_DEFAULT_S, CONFIRM_MAX_S, LOG_LINES_MAX
 from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
+from natsfleet.tools.arguments import parse_items, parse_whole_seconds
 from natsfleet.tools.edge import listing, rollout, trust
 
 ACTIONS: Final = ("list", "status", "logs", "trust", "rollout")
@@ -72,7 +72,7 @@ def _add_rollout_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--file", help="the options, in the syntax of a configuration file, or - for standard input")
     parser.add_argument(
         "--hub",
-        type=_split,
+        type=parse_items,
         metavar="HOST:PORT,...",
         help='the addresses that the sites dial, or "" for those of their tokens',
     )
@@ -80,7 +80,10 @@ def _add_rollout_arguments(parser: argparse.ArgumentParser) -> None:
     scope.add_argument("--group", type=_parse_name, help="the settings of this group, in place of those of all sites")
     scope.add_argument("--site", type=_parse_name, metavar="NAME", help="the settings of this site")
     parser.add_argument(
-        "--order", type=_split, metavar="GROUP,...", help="the groups to start with (default: as in the edge block)"
+        "--order",
+        type=parse_items,
+        metavar="GROUP,...",
+        help="the groups to start with (default: as in the edge block)",
     )
     parser.add_argument(
         "--parallel",
@@ -94,11 +97,7 @@ def _add_rollout_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="DURATION",
         help=f"a site reverts unless it reaches the hub in this time (default: {CONFIRM_DEFAULT_S}s, at most 1h)",
     )
-    parser.add_argument("--skip", type=_split, metavar="NAME,...", help="sites that the rollout does not wait for")
-
-
-def _split(text: str) -> list[str]:
-    return [each.strip() for each in text.split(",") if each.strip()]
+    parser.add_argument("--skip", type=parse_items, metavar="NAME,...", help="sites that the rollout does not wait for")
 
 
 def _parse_name(text: str) -> str:
@@ -115,10 +114,7 @@ def _parse_count(text: str, count_max: int) -> int:
 
 
 def _parse_confirm_time(text: str) -> int:
-    try:
-        seconds = parse_duration_ns(text) // SECOND
-    except DurationError:
-        seconds = 0
+    seconds = parse_whole_seconds(text)
     if not CONFIRM_MIN_S <= seconds <= CONFIRM_MAX_S:
         raise argparse.ArgumentTypeError(f"{text!r} is not a duration from {CONFIRM_MIN_S}s to 1h")
     return seconds

@@ -15,6 +15,7 @@ from natsfleet.shared.role_link.console import is_loopback
 from natsfleet.shared.system.enrolment import SiteRecord, format_server_label
 from natsfleet.shared.telemetry.redaction import repr_without
 from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.tools.arguments import parse_required_items
 from natsfleet.tools.init.addresses import is_address
 
 PASSWORD_BYTES: Final = 24
@@ -38,8 +39,8 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
 def parse_servers(text: str) -> dict[str, str]:
     """Parse the argument of `--servers`, and return the route addresses by the servers' names."""
     names, addresses = list[str](), list[str]()
-    for entry in text.split(","):
-        name, _, address = entry.strip().partition("=")
+    for entry in parse_required_items(text):
+        name, _, address = entry.partition("=")
         if not is_address(address):
             raise argparse.ArgumentTypeError(f"{entry!r} is not SERVER=HOST:PORT")
         names.append(name)

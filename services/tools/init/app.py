@@ -9,6 +9,7 @@ from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.identity.errors import NkeyError
 from natsfleet.shared.identity.nkeys import KeyKind
 from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.tools.arguments import parse_required_items
 from natsfleet.tools.command import progress, run_command
 from natsfleet.tools.init.addresses import is_address
 from natsfleet.tools.init.certificates import issue_hub_certificate
@@ -51,7 +52,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _parse_addresses(text: str) -> list[str]:
-    addresses = [address.strip() for address in text.split(",")]
+    addresses = parse_required_items(text)
     for address in addresses:
         if not is_address(address):
             raise argparse.ArgumentTypeError(f"{address!r} is not HOST:PORT")

@@ -20,6 +20,7 @@ from natsfleet.shared.process.command_line import add_json_option, command_parse
 from natsfleet.shared.wire.jetstream_values import is_valid_name
 from natsfleet.shared.wire.text_files import decode_text
 from natsfleet.shared.wire.untrusted_json import decode_json
+from natsfleet.tools.arguments import parse_wait
 from natsfleet.tools.command import lock_state_file, progress, run_command
 from natsfleet.tools.migrate import run
 from natsfleet.tools.migrate.history import can_export
@@ -72,10 +73,10 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--ack-wait",
-        type=float,
+        type=parse_wait,
         default=5.0,
-        metavar="SECONDS",
-        help="time to wait for outstanding acks at the cut-over (default: %(default)g)",
+        metavar="DURATION",
+        help="time to wait for outstanding acks at the cut-over (default: %(default)gs)",
     )
     parser.add_argument(
         "--state",

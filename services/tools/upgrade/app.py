@@ -7,6 +7,7 @@ from pathlib import Path
 
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.process.command_line import add_json_option, command_parser
+from natsfleet.tools.arguments import parse_wait
 from natsfleet.tools.command import lock_state_file, progress, run_command
 from natsfleet.tools.upgrade.checks import Tolerances
 from natsfleet.tools.upgrade.compose import Compose
@@ -48,10 +49,10 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--dry-run", action="store_true", help="run the checks and show the plan")
     parser.add_argument(
         "--timeout",
-        type=float,
+        type=parse_wait,
         default=600,
-        metavar="SECONDS",
-        help="timeout of each wait for the cluster (default: %(default)s)",
+        metavar="DURATION",
+        help="timeout of each wait for the cluster (default: %(default)ss)",
     )
     parser.add_argument(
         "--restart",

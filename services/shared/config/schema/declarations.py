@@ -11,21 +11,27 @@ from typing import Final
 
 from natsfleet.shared.config.declared_json import BUCKET_PREFIX, DOMAIN_PLACEHOLDER, DURATION_FIELDS
 from natsfleet.shared.config.options.declarations import DeclaredField, StreamDeclaration
-from natsfleet.shared.config.schema.jetstream import parse_size
 from natsfleet.shared.config.schema.placeholders import check_placeholders
 from natsfleet.shared.config.schema.rules import Entry, by_lower_case_key, expect_map, string
 from natsfleet.shared.config.syntax.values import Date
-from natsfleet.shared.config.units import DurationError, parse_duration_ns
 from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.json_text import encode_json
 from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.typed_values import InvalidValueError, parse_choice, parse_duration, parse_list, parse_size
 
 HISTORY_MAX: Final = 64
 """The number of revisions per key that clients support."""
 _BUCKET_NAME: Final = re.compile(r"[\w-]+", re.ASCII)
-_QUOTED_SIZE: Final = re.compile(r"[0-9]+[KMGT]")
 _BUCKET_ALIASES: Final = {"history": "max_msgs_per_subject", "ttl": "max_age", "max_value_size": "max_msg_size"}
 _SIZES: Final = ("max_bytes", "max_msg_size", "max_value_size")
+_LISTS: Final = ("subjects", "tags")
+_CHOICES: Final = {
+    "retention": ("limits", "interest", "workqueue"),
+    "storage": ("file", "memory"),
+    "discard": ("old", "new"),
+    "compression": ("none", "s2"),
+    "persist_mode": ("default", "async"),
+}
 
 
 def parse_streams(entry: Entry) -> tuple[StreamDeclaration, ...]:
@@ -110,12 +116,12 @@ def _list_entries(block: Entry) -> dict[str, Entry]:
 
 def _to_json(entry: Entry) -> object:
     data = entry.value.data
+    if isinstance(data, str):
+        return _parse_text(entry, data)
     if entry.key in DURATION_FIELDS:
-        return _duration(entry)
-    if entry.key in _SIZES:
-        if isinstance(data, str) and not _QUOTED_SIZE.fullmatch(data):
-            raise entry.error(f"{entry.key} must be a size without quotes, such as 1GB, got {quote(data)}")
-        return parse_size(entry, entry.key)
+        return _check_bare_duration(entry)
+    if entry.key in _LISTS and isinstance(data, list):
+        return [_to_json(Entry("", element, entry.context)) for element in data]  # An item stays as it is written.
     if isinstance(data, list):
         return [_to_json(Entry(entry.key, element, entry.context)) for element in data]
     if not isinstance(data, dict):
@@ -135,17 +141,28 @@ def _to_object(block: Entry) -> JsonObject:
     return {key: _to_json(each) for key, each in _list_entries(block).items()}
 
 
-def _duration(entry: Entry) -> int:
+def _parse_text(entry: Entry, text: str) -> object:
+    """Read a text as the console's forms do."""
+    try:
+        if entry.key in DURATION_FIELDS:
+            return parse_duration(text)
+        if entry.key in _SIZES:
+            return parse_size(text)
+        if entry.key in _LISTS:
+            return parse_list(text)
+        if entry.key in _CHOICES and text:
+            return parse_choice(text, _CHOICES[entry.key])
+    except InvalidValueError as error:
+        raise entry.error(f"{entry.key}: {error}") from None
+    return text
+
+
+def _check_bare_duration(entry: Entry) -> int:
     """A number is refused, because the API would mean nanoseconds, other options seconds, and `30m` is 30 million."""
     data = entry.value.data
-    if type(data) is int and data == 0:
-        return 0
-    if not isinstance(data, str):
+    if type(data) is not int or data != 0:
         raise entry.error(f'{entry.key} must be a duration in quotes, such as "30m" or "7d"')
-    try:
-        return parse_duration_ns(data, with_days=True)
-    except DurationError as error:
-        raise entry.error(f"error parsing {entry.key}: {error}") from None
+    return 0
 
 
 def _source(entry: Entry) -> JsonObject:

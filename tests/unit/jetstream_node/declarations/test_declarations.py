@@ -54,6 +54,24 @@ def test_fields_take_the_units_and_variables_of_the_configuration():
     assert (config.sources[0].external.api, config.sources[0].opt_start_time) == ("$JS.hub.API", "2026-01-31T12:00:00Z")
 
 
+def test_texts_are_read_as_in_the_forms():
+    one, two, exact = declare(
+        """streams {
+            ONE { subjects: "orders.>", retention: WorkQueue, storage: Memory, discard: New, max_age: "6M" }
+            TWO { subjects: "a.new,a.paid", max_age: 1y, max_bytes: "1.5 GB" }
+            EXACT { subjects: ["b,c"] }
+        }"""
+    )
+    assert (one.config.subjects, one.config.retention, one.config.max_age) == (["orders.>"], "workqueue", 4320 * HOUR)
+    assert (one.config.storage, one.config.discard) == ("memory", "new")
+    assert (two.config.subjects, two.config.max_age, two.config.max_bytes) == (
+        ["a.new", "a.paid"],
+        8760 * HOUR,
+        3 << 29,
+    )
+    assert exact.config.subjects == ["b,c"]
+
+
 def test_bucket_names_only_its_own_fields_and_has_buckets_as_origins():
     plain, mirror, merged = declare(
         """buckets {
@@ -87,13 +105,13 @@ def test_later_block_changes_adds_and_withdraws_declarations():
         ("streams { S {\nhistory: 1\n} }", 4, 'unknown field "history"'),
         ("streams { S {\nplacement { tag: a }\n} }", 4, 'unknown field "tag"'),
         ("streams { S {\nmax_age: 30m\n} }", 4, "max_age must be a duration in quotes"),
-        ("streams { S {\nmax_age: 1w\n} }", 4, 'unknown unit "w"'),
+        ("streams { S {\nmax_age: 1x\n} }", 4, "unknown unit 'x'"),
         ("streams { S {\nmax_bytes: lots\n} }", 4, "max_bytes"),
         ("streams { S {\nmax_msg_size: 4GB\n} }", 4, "max_msg_size of type int32"),
         ("streams { S {\nmax_msgs: 1.5\n} }", 4, "max_msgs of type int64"),
-        ("streams { S {\nsubjects: a\n} }", 4, "subjects of type []string"),
+        ("streams { S {\nsubjects: 1\n} }", 4, "subjects of type []string"),
         ("streams { S {\nretention: forever\n} }", 4, "retention: "),
-        ('streams { S { max_bytes: "1GB" } }', 3, "max_bytes must be a size without quotes"),
+        ('streams { S { max_bytes: "1,5GB" } }', 3, "max_bytes: '1,5GB' is not a size"),
         ("streams { S { metadata { x: 1 } } }", 3, 'the metadata key "x" must have a text in quotes'),
         ("streams { S {\nmirror: O\n} }", 4, "mirror"),
         (
