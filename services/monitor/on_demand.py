@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from natsfleet.monitor.console.summary import Summary
     from natsfleet.monitor.problems.watcher import ProblemWatcher
 
-_CONSOLE_ENDPOINTS: Final = ("page", "link", "login", "logout", "request")
+_CONSOLE_ENDPOINTS: Final = ("page", "link", "login", "logout", "request", "upload")
 _LOGIN_REQUIRED: Final = (
     "this monitoring port needs a login; send fleet { console { scrape_token } } as a bearer token, list the address "
     "in `scrapers`, where loopback does not count, or on the node's own host run `natsfleet health --page PATH`"

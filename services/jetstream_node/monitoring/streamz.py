@@ -24,7 +24,6 @@ from natsfleet.shared.process.batches import PAGE_SIZE, for_each_batch
 from natsfleet.shared.subjects.tokens import overlap
 from natsfleet.shared.system.reports import ConsumerStatus
 from natsfleet.shared.system.stream_lists import (
-    BUCKET_PREFIXES,
     ConsumerRow,
     StreamDetail,
     StreamRow,
@@ -33,6 +32,7 @@ from natsfleet.shared.system.stream_lists import (
     WaitingLetters,
     first_streams,
 )
+from natsfleet.shared.wire.buckets import classify_stream
 
 
 class StreamLister:
@@ -140,13 +140,20 @@ class StreamLister:
 
 def _is_selected(account: str, stream: Stream, options: StreamzOptions) -> bool:
     name, subjects = stream.config.name, stream.config.subjects or ()
-    if options.account not in ("", account) or (options.buckets and not name.startswith(BUCKET_PREFIXES)):
+    if options.account not in ("", account) or (options.buckets and not _is_bucket(stream)):
         return False
     if options.subject and not any(overlap(options.subject, each) for each in subjects):
         return False
     if not options.search or account in options.search_accounts:
         return True
     return options.search.casefold() in " ".join((account, name, *subjects)).casefold()
+
+
+def _is_bucket(stream: Stream) -> bool:
+    config = stream.config
+    sources = [config.mirror] if config.mirror else config.sources or []
+    origins = [source.name for source in sources]
+    return classify_stream(config.name, subjects=config.subjects or (), origins=origins) != "stream"
 
 
 def _reads(consumer: Consumer, subject: str) -> bool:

@@ -2,88 +2,98 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
-from decimal import Decimal
-from typing import Final, Literal, NamedTuple, TypeAlias
+from functools import partial
+from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
 
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.config.errors import ParseError
-from natsfleet.shared.config.units import HOUR, INT64_MAX, MILLISECOND, MINUTE, SECOND, parse_integer
+from natsfleet.shared.problems.formatting import format_bytes
+from natsfleet.shared.subjects.tokens import is_valid_subject
+from natsfleet.shared.wire.buckets import StreamKind, classify_config
 from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import TARGET_KEY
+from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.times import SECOND_NS
+from natsfleet.shared.wire.typed_values import (
+    InvalidValueError,
+    format_exact_duration,
+    format_exact_size,
+    parse_choice,
+    parse_count,
+    parse_duration,
+    parse_list,
+    parse_size,
+    spell_duration,
+)
 
-_NUMBER: Final = r"([0-9]{1,20}(?:\.[0-9]{1,20})?)"
-_SIZE_TEXT: Final = re.compile(rf"{_NUMBER}\s*(?:b|bytes?|([kmgt](?:i|b|ib)?))?", re.IGNORECASE)
-_DURATION_PART: Final = re.compile(rf"{_NUMBER}\s*([a-z]+)\s*")
-_SIZE_UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
-_DURATION_UNITS: Final = {"d": 24 * HOUR, "h": HOUR, "m": MINUTE, "s": SECOND, "ms": MILLISECOND, "ns": 1}
-_DURATION_WORDS: Final = _DURATION_UNITS | {
-    word + plural: size
-    for word, size in (
-        *(("w", 168 * HOUR), ("week", 168 * HOUR), ("day", 24 * HOUR), ("hour", HOUR)),
-        *(("min", MINUTE), ("minute", MINUTE), ("sec", SECOND), ("second", SECOND)),
-    )
-    for plural in ("", "s")
-}
-Kind: TypeAlias = Literal["stream", "keys", "objects", "consumer"]
+T = TypeVar("T")
+
+Kind: TypeAlias = StreamKind | Literal["consumer"]
+DEAD_LETTER_STREAM: Final = "dead_letter_stream"
+"""This setting is kept in the consumer's metadata."""
+PAUSE_DAYS_MAX: Final = 36_500
+_NO_LIMIT: Final = "no limit"
 
 
-def _check_range(value: Decimal | int, text: str) -> int:
-    if value > INT64_MAX or 0 < value < 1:
-        raise CommandError(f"{text!r} is out of range")
-    return int(value)
-
-
-def parse_size(text: str) -> int:
-    """As in a configuration file, GB and GiB are powers of 1024, and G is a power of 1000."""
-    if (found := _SIZE_TEXT.fullmatch(text)) is None:
-        raise CommandError(f"{text!r} is not a size such as 500 MiB or 1.5 GiB")
+def parse_field(parse: Callable[[str], T], text: str) -> T:
+    """Apply a parser of typed values. Raise CommandError."""
     try:
-        return _check_range(Decimal(found[1]) * parse_integer(f"1{found[2] or ''}"), text)
-    except ParseError as error:
+        return parse(text)
+    except InvalidValueError as error:
         raise CommandError(str(error)) from None
 
 
-def parse_duration(text: str) -> int:
-    """Return nanoseconds."""
-    parts = _DURATION_PART.findall(text.lower())
-    is_valid = not _DURATION_PART.sub("", text.lower()) and all(unit in _DURATION_WORDS for _, unit in parts)
-    if text != "0" and not (parts and is_valid):
-        raise CommandError(f"{text!r} is not a duration such as 30s, 1h30m or 7d")
-    return _check_range(sum(Decimal(number) * _DURATION_WORDS[unit] for number, unit in parts), text)
+def parse_pause(text: str) -> int:
+    """Return the nanoseconds of a pause. Raise CommandError."""
+    pause_ns = parse_field(parse_duration, text)
+    if not SECOND_NS <= pause_ns <= PAUSE_DAYS_MAX * 86_400 * SECOND_NS:
+        raise CommandError(f"a pause lasts from 1 second to {PAUSE_DAYS_MAX:,} days")
+    return pause_ns
 
 
-def parse_count(text: str) -> int:
-    if not re.fullmatch(r"[0-9]{1,19}|[0-9]{1,3}([,_ ][0-9]{3}){1,6}", text):
-        raise CommandError(f"{text!r} is not a whole number")
-    return _check_range(int(re.sub("[,_ ]", "", text)), text)
+def parse_ttl(text: str) -> int | None:
+    """Return the nanoseconds that a key lives, or None for `never`. Raise CommandError."""
+    if text.lower() == "never":
+        return None
+    ttl_ns = parse_field(parse_duration, text)
+    if not ttl_ns or ttl_ns % SECOND_NS:
+        raise CommandError(f"{text!r} is not a time to live, which is at least 1s and has whole seconds")
+    return ttl_ns
 
 
-def format_size(value: int) -> str:
-    return next(f"{value // size} {unit}" for unit, size in _SIZE_UNITS.items() if value % size == 0)
+def _parse_subjects(text: str) -> list[str]:
+    subjects = parse_list(text)
+    for subject in subjects:
+        if subject.startswith(("[", '"', "'")):
+            raise InvalidValueError("write the subjects without quotes and brackets")
+        if not is_valid_subject(subject):
+            raise InvalidValueError(f"{subject!r} is not a valid subject")
+    return subjects
 
 
-def format_exact_duration(value_ns: int) -> str:
-    return next(f"{value_ns // size}{unit}" for unit, size in _DURATION_UNITS.items() if value_ns % size == 0)
+def _spell_size(size: int) -> str:
+    exact = counted(size, "byte")
+    return exact if size < 1024 else f"{format_bytes(size)}, or {exact}"
 
 
 class _Number(NamedTuple):
-    """`unlimited` is what an empty field stands for."""
+    """`format` fills a field, and `spell` says what it means. `unlimited` is what an empty field stands for."""
 
     parse: Callable[[str], int]
     format: Callable[[int], str]
+    spell: Callable[[int], str]
     example: str
     unlimited: int
 
 
-_COUNT: Final = _Number(parse_count, str, "", -1)
-_SIZE: Final = _Number(parse_size, format_size, "10 GiB", -1)
-_DURATION: Final = _Number(parse_duration, format_exact_duration, "30s, 12h or 7d", 0)
+_COUNT: Final = _Number(parse_count, str, "{:,}".format, "", -1)
+_SIZE: Final = _Number(parse_size, format_exact_size, _spell_size, "10 GiB", -1)
+_DURATION: Final = _Number(parse_duration, format_exact_duration, spell_duration, "12h or 7d", 0)
 _DEFAULT_COUNT: Final = _COUNT._replace(unlimited=0)
 
 
 class Setting(NamedTuple):
-    """A field of a configuration. It holds text, unless it has a `number`, `choices` or `is_list`."""
+    """A field of a configuration. It holds text, unless it has a `number` or `choices`, or `is_list` of subjects."""
 
     name: str
     label: str
@@ -92,28 +102,42 @@ class Setting(NamedTuple):
     is_list: bool = False
     is_fixed: bool = False
     """It can be chosen only at creation."""
-    empty: str = "no limit"
+    empty: str = _NO_LIMIT
 
     @property
     def hint(self) -> str:
         if self.number is None:
-            return "separated by spaces" if self.is_list else ""
+            return "separated by commas or spaces" if self.is_list else ""
         return f"{self.empty}; for example {self.number.example}" if self.number.example else self.empty
 
     def format(self, config: JsonObject) -> str:
         value = config.get(self.name)
+        if self.name == DEAD_LETTER_STREAM:
+            return read_letter_target(config)
         if self.name == "filter_subjects" and not value:
             return str(config.get("filter_subject") or "")
         if self.number is not None:
             return self.number.format(value) if isinstance(value, int) and value > 0 else ""
-        return " ".join(value or ()) if self.is_list else str(value or next(iter(self.choices), ""))
+        return ", ".join(value or ()) if self.is_list else str(value or next(iter(self.choices), ""))
 
     def parse(self, text: str) -> int | str | list[str]:
+        """Raise CommandError."""
         if self.number is not None:
-            return (text and self.number.parse(text)) or self.number.unlimited
-        if self.choices and text not in self.choices:
-            raise CommandError(f"{text!r} is none of {', '.join(self.choices)}")
-        return [each.removesuffix(",") for each in text.split()] if self.is_list else text
+            if not text or (self.empty == _NO_LIMIT and text == "-1"):
+                return self.number.unlimited
+            return parse_field(self.number.parse, text) or self.number.unlimited
+        if self.choices:
+            return parse_field(partial(parse_choice, choices=self.choices), text)
+        return parse_field(_parse_subjects, text) if self.is_list else text
+
+    def explain(self, text: str) -> str:
+        """Return how a text is understood. Raise CommandError."""
+        value = self.parse(text)
+        if isinstance(value, list):
+            return f"{counted(len(value), 'subject')}: {' and '.join(value)}" if value else "no subject"
+        if isinstance(value, int) and self.number is not None:
+            return self.number.spell(value) if value > 0 else self.empty
+        return str(value)
 
 
 _DESCRIPTION: Final = Setting("description", "Description")
@@ -152,18 +176,23 @@ SETTINGS: Final[Mapping[Kind, Sequence[Setting]]] = {
         Setting("ack_policy", "Acknowledgement", choices=("explicit", "all", "none"), is_fixed=True),
         Setting("ack_wait", "Wait for an ack", _DURATION, empty="30s"),
         Setting("max_deliver", "Maximum deliveries", _COUNT),
+        Setting(DEAD_LETTER_STREAM, "Stream for dead letters"),
         Setting("max_ack_pending", "Maximum unacknowledged", _DEFAULT_COUNT, empty="1000"),
         Setting("inactive_threshold", "Delete when inactive for", _DURATION, empty="never"),
     ),
 }
 
 
-def kind_of(stream: str) -> Kind:
-    return "keys" if stream.startswith("KV_") else "objects" if stream.startswith("OBJ_") else "stream"
+def read_letter_target(config: JsonObject) -> str:
+    """Return the stream that gets a consumer's dead letters, or an empty string."""
+    metadata = config.get("metadata") or {}
+    return str(metadata.get(TARGET_KEY, ""))
 
 
-def display_name(stream: str) -> str:
-    return stream if kind_of(stream) == "stream" else stream.partition("_")[2]
+def display_name(config: JsonObject) -> str:
+    """Return the name of a stream, or that of its bucket."""
+    name = str(config["name"])
+    return name if classify_config(config) == "stream" else name.partition("_")[2]
 
 
 def parse_settings(kind: Kind, texts: Mapping[str, str]) -> JsonObject:

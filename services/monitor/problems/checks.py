@@ -11,7 +11,7 @@ from natsfleet.monitor.cluster.quorum import UNREACHABLE, GroupQuorum
 from natsfleet.monitor.problems.observation import Observation
 from natsfleet.shared.problems.formatting import format_duration
 from natsfleet.shared.problems.harm_checks import NodeReports, check_nodes
-from natsfleet.shared.problems.kinds import KINDS, Problem, build_problem
+from natsfleet.shared.problems.kinds import Problem, build_problem, rank_kinds
 from natsfleet.shared.problems.node_checks import check_credentials, check_jetstream, check_router, format_title
 from natsfleet.shared.system.reports import DEPARTURE_S, EdgeSite, RouterReport, StreamName
 from natsfleet.shared.wire.times import SECOND_NS, rfc3339
@@ -38,7 +38,7 @@ def find_problems(seen: Observation) -> list[Problem]:
     # Another server's clock may be ahead.
     now = rfc3339(int(seen.now_s) * SECOND_NS)
     found = [replace(problem, since=now) if problem.since > now else problem for problem in found]
-    rank = {kind: at for at, kind in enumerate(KINDS)}
+    rank = rank_kinds(found)
     return sorted(found, key=lambda problem: (rank[problem.kind], problem.since, problem.title))
 
 

@@ -168,6 +168,14 @@ class RateLimit(Struct, frozen=True):
     waited_ns: int = 0
 
 
+class Subscription(Struct, frozen=True):
+    subject: str = ""
+    qgroup: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.subject} (queue group {self.qgroup})" if self.qgroup else self.subject
+
+
 class Peer(Struct, frozen=True, kw_only=True):
     """What all kinds of connections have."""
 
@@ -180,7 +188,12 @@ class Peer(Struct, frozen=True, kw_only=True):
     out_bytes: int = 0
     subscriptions: int = 0
     subscriptions_list: list[str] = []
+    subscriptions_list_detail: list[Subscription] = []
     rate_limit: RateLimit | None = None
+
+    def list_subscriptions(self) -> list[Subscription]:
+        """They have their queue groups only if the request has asked for details."""
+        return self.subscriptions_list_detail or [Subscription(subject) for subject in self.subscriptions_list]
 
     @property
     def rate_wait_ns(self) -> int:

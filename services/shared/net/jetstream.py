@@ -95,6 +95,11 @@ class ConsumerInfo(msgspec.Struct, frozen=True):
     ack_floor: SequencePair
     num_ack_pending: int = 0
 
+    @property
+    def filters(self) -> list[str]:
+        """The subjects that the consumer reads, which is `>` if it has no filter."""
+        return list(self.config.get("filter_subjects") or [self.config.get("filter_subject") or ">"])
+
 
 class PubAck(msgspec.Struct, frozen=True):
     """A stream's answer to a message that it has stored."""

@@ -82,8 +82,12 @@ class ObjectStore:
             return await ObjectStore(self._client, link.bucket or self._name)._require(link.name)
         return found
 
+    async def find_entry(self, name: str) -> StoredObject | None:
+        """Return an object, or a link without following it."""
+        return parse_object(self._stream, await self._find_last(name))
+
     async def _require(self, name: str) -> StoredObject:
-        found = parse_object(self._stream, await self._find_last(name))
+        found = await self.find_entry(name)
         if found is None:
             raise NotFoundError(f"{self._name} has no object {name!r}")
         return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -92,7 +92,20 @@ KINDS: Final[Mapping[str, Kind]] = {
     "MixedVersions": Kind("warning", "Finish the rolling upgrade, or roll it back."),
     "UpgradeNotFinalized": Kind("warning", "Run `natsfleet admin finalize` once you no longer need a rollback."),
 }
-"""In the order of the list: the worst first."""
+"""The worst first."""
+_CAUSES: Final[Mapping[str, Sequence[str]]] = {
+    "MetaQuorumLost": ("NodeMissing", "DiskFull"),
+    "StreamQuorumLost": ("NodeMissing", "DiskFull", "ReplicaDamaged"),
+    "MessagesLost": ("ReplicaDamaged",),
+    "StreamUnderReplicated": ("NodeUnhealthy", "NodeRestarting", "RouteDown", "RoleRestarted", "ReplicaQuarantined"),
+    "ConsumerNearRetention": ("ConsumerRedelivering",),
+    "ConsumerBehind": ("ConsumerRedelivering",),
+    "ConnectionsClosed": ("CredentialExpiring",),
+    "NoResponders": ("GatewayDown", "LeafnodeMissing", "HubUnreachable", "RouteDown"),
+    "SourceSilent": ("RouteDown",),
+    "RoleRestarted": ("InternalError",),
+}
+"""The kinds of the same severity that can bring a kind about."""
 
 
 class Problem(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -144,6 +157,23 @@ def build_problem(
         consumer=consumer,
         leafnode=leafnode,
     )
+
+
+def rank_kinds(problems: Iterable[Problem]) -> dict[str, int]:
+    """Return the place in the list of each kind that occurs: the worst first, but a cause above its consequences."""
+    present = {problem.kind for problem in problems}
+    ranks = dict[str, int]()
+
+    def place(kind: str) -> None:
+        if kind in ranks or kind not in present:
+            return
+        for cause in _CAUSES.get(kind, ()):
+            place(cause)
+        ranks[kind] = len(ranks)
+
+    for kind in KINDS:
+        place(kind)
+    return ranks
 
 
 def first_of_each_kind(problems: Iterable[Problem]) -> list[Problem]:

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator, Sequence
 
 from natsfleet.shared.problems.harm_checks import NodeReports, check_nodes
-from natsfleet.shared.problems.kinds import KINDS, Problem, build_problem
+from natsfleet.shared.problems.kinds import Problem, build_problem, rank_kinds
 from natsfleet.shared.problems.node_checks import check_credentials, check_jetstream, check_router
 from natsfleet.shared.system.reports import (
     SITE_LISTED_MAX,
@@ -27,7 +27,7 @@ def build_status(
     If the JetStream role `is_down`, `jetstream` is its last report.
     """
     found = _find_problems(name, router, None if is_down else jetstream, is_down=is_down, now_s=now_s)
-    rank = {kind: at for at, kind in enumerate(KINDS)}
+    rank = rank_kinds(found)
     # The hub judges the disk's figures itself.
     problems = [each for each in found if each.account in ("", account) and each.kind != "DiskLow"]
     problems.sort(key=lambda each: (rank[each.kind], each.title))

@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from heapq import nlargest, nsmallest
 from operator import attrgetter
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 
 from natsfleet.shared.system.jetstream_status import Source
 from natsfleet.shared.system.reports import ConsumerStatus
-
-BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
 
 StreamOrder: TypeAlias = Literal["name", "messages", "bytes", "consumers"]
 ConsumerOrder: TypeAlias = Literal["name", "num_pending", "num_ack_pending", "num_redelivered"]

@@ -131,9 +131,9 @@ async def test_user_reads_and_changes_messages_and_keys(fleet):
         assert (text["payload"], text["headers"]) == ("caf\u00e9", ["A: b"])
         assert len((await console.ask("read_messages", stream="ORDERS", subject="*.binary"))["messages"]) == 1
 
-        await console.ask("pause", stream="ORDERS", consumer="worker", minutes="5", confirmed=True)
+        await console.ask("pause", stream="ORDERS", consumer="worker", duration="5m", confirmed=True)
         assert (await js.api("CONSUMER.INFO.ORDERS.worker"))["paused"]
-        await console.ask("pause", stream="ORDERS", consumer="worker", minutes=0, confirmed=True)
+        await console.ask("resume", stream="ORDERS", consumer="worker", confirmed=True)
         assert not (await js.api("CONSUMER.INFO.ORDERS.worker")).get("paused")
         await console.ask("purge", stream="ORDERS", subject="ORDERS.new", confirmed=True)
         assert (await js.state("ORDERS"))["messages"] == 1

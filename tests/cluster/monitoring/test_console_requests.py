@@ -159,6 +159,27 @@ async def test_damaged_object_is_not_downloaded_whole(console, js):
         assert len(response.content) < int(response.headers["Natsfleet-Object-Size"]) == size
 
 
+async def test_upload_needs_its_type_a_confirmation_and_the_revision_that_it_replaces(console, js, fleet):
+    async def upload(content_type="application/octet-stream", **fields):
+        url = f"http://127.0.0.1:{fleet['n1'].monitor_port}/ui/upload"
+        headers = console.headers | {"content-type": content_type}
+        async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+            return await client.post(
+                url, params={"stream": "OBJ_b", "name": "f", **fields}, content=b"new", headers=headers
+            )
+
+    await console.ask("create_stream", kind="objects", name="b", confirmed=True)
+    assert (await upload("text/plain", confirmed=True)).status_code == 403
+    assert (await upload()).status_code == 400
+    assert "/ui/upload" in await console.refusal("upload_object", stream="OBJ_b", name="f", confirmed=True)
+    assert (await js.state("OBJ_b"))["messages"] == 0
+    assert (await upload(confirmed=True)).json()["outcome"] == "f is stored, with 3 B."
+    assert "has changed since the preview" in (await upload(confirmed=True)).json()["error"]
+    shown = (await console.ask("delete_object", stream="OBJ_b", name="f", preview=True))["impact"]["fields"]
+    assert (await upload(confirmed=True, **shown)).status_code == 200
+    assert "has changed" in await console.refusal("delete_object", stream="OBJ_b", name="f", confirmed=True, **shown)
+
+
 async def test_forbidden_action_is_refused_whatever_its_subject(fleet):
     permissions = '{publish: {deny: ">"}, subscribe: {deny: "a.>"}}'
     users = f"authorization {{ users: [{{user: a, password: a, permissions: {permissions}}}] }}\n"

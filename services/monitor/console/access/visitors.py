@@ -53,7 +53,8 @@ class Visitors(Senders):
         headers, origin = request.headers, self.locate(request).origin
         if headers.get("origin", origin) != origin or headers.get("sec-fetch-site", "same-origin") != "same-origin":
             return "The request comes from another site, or through a proxy that is not in trusted_proxies."
-        # A browser sends this type to another origin only after a preflight request, which is never granted.
-        if headers.get("content-type", "").partition(";")[0].strip() != "application/json":
-            return "The request must have the type application/json."
+        # A browser sends these types to another origin only after a preflight request, which is never granted.
+        wanted = "application/octet-stream" if request.url.path.endswith("/ui/upload") else "application/json"
+        if headers.get("content-type", "").partition(";")[0].strip() != wanted:
+            return f"The request must have the type {wanted}."
         return self.why_no_login(request)

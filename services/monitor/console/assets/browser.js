@@ -57,9 +57,15 @@ const download = async (request, name) => {
 };
 
 const readParameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
+// The link from a consumer's page selects its dead letters. Without it, the search does not have these fields.
+const LETTER_FIELDS = [{ name: "origin", label: "Dead letters from stream" }, { name: "consumer", label: "Of consumer" }]
+  .map((field) => ({ ...field, value: readParameter(field.name) }))
+  .filter(({ value }) => value);
+
 const SEARCH_FIELDS = {
   messages: [
     { name: "subject", label: "Subject", hint: "may have * or >", value: readParameter("subject") },
+    ...LETTER_FIELDS,
     { name: "header", label: "Header contains" },
     { name: "text", label: "Payload contains" },
     { name: "publisher", label: "Publisher", hint: "user or site" },
@@ -72,11 +78,13 @@ const SEARCH_FIELDS = {
 };
 
 // Browses the messages of a stream, or the keys or objects of a bucket. `act` confirms and sends a change.
-const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnly }, act, report) => {
+const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnly, allows_deletes: allowsDeletes }, act, report) => {
   const hasSequences = kind === "messages";
   const list = html("ol", { class: "messages" }), state = html("p", { class: "muted", role: "status" });
   // `place` is the position of the shown page in a request, and `earlier` holds those of the pages of names before it.
   let filters = {}, place = {}, earlier = [], neighbours = {}, runs = 0;
+  // Messages are listed from the newest, unless the search says where to begin.
+  let isAscending = !hasSequences;
   // `version` is that of the stream when the list was read. It is null while the list is being read, and if that has failed.
   let version = null;
   const outdated = html("p", { class: "warning outdated", role: "status" });
@@ -93,6 +101,9 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
     return item;
   };
 
+  const deleteButton = (question, request) =>
+    button("Delete", () => act({ label: "Delete", question, request: { stream, ...request } }), { class: "destructive apart" });
+
   const keyControls = ({ key, seq, subject, is_deleted: isDeleted }) => {
     const request = { stream, key, revision: seq };
     // The key may have changed since it was listed.
@@ -104,7 +115,7 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
       const fields = [
         { name: "payload", label: "Value", value: payload, is_long: true },
         { name: "encoding", label: "The text above is", value: encoding, choices: ENCODINGS },
-        { name: "ttl", label: "Time to live, from now", value: ttl, hint: "that of the bucket" },
+        { name: "ttl", label: "Time to live, from now", value: ttl, hint: "that of the bucket", syntax: "ttl" },
       ];
       act({ label: "Save", question: `Replace the value of ${key}?`, request: { action: "put_key", ...request, revision: newest.seq }, fields });
     };
@@ -122,10 +133,9 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
       const intro = html("ol", { class: "messages" }, items, before > 0 && renderGap("Earlier revisions are not shown."));
       ask({ question: `History of ${key}`, label: "Close", intro, submit: () => {} });
     };
-    const remove = { label: "Delete", question: `Delete the key ${key}?`, request: { action: "delete_key", ...request } };
     const history = button("History", attempt(showHistory));
     if (isDeleted || isReadOnly) return [isDeleted && html("span", { class: "warning" }, "deleted"), history];
-    return [button("Edit", attempt(edit)), history, button("Delete", () => act(remove), { class: "destructive apart" })];
+    return [button("Edit", attempt(edit)), history, deleteButton(`Delete the key ${key}?`, { action: "delete_key", ...request })];
   };
 
   const renderMessage = (message) => {
@@ -137,13 +147,14 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
         await download({ action: "download_object", account, stream, seq }, key).catch(report);
         target.disabled = false;
       };
-      return renderEntry(message, "", button("Download", save));
+      return renderEntry(message, "", button("Download", save), !isReadOnly && deleteButton(`Delete the object ${key}?`, { action: "delete_object", name: key }));
     }
     const question = `Send dead letter ${seq} back to its origin, and delete it from ${stream}?`;
     const item = renderExpandable(message, (shown, showAll) => renderEntry(shown, `${key ? "revision" : "sequence"} ${seq}, `,
       letter && html("span", { class: "warning" }, `dead letter of ${letter}`),
       letter && button("Redrive", () => act({ label: "Redrive", question, request: { action: "redrive", stream, seq } })),
       showAll,
+      allowsDeletes && deleteButton(`Delete ${letter ? "dead letter" : "message"} ${seq} from ${stream}?`, { action: "delete_message", seq }),
       ...(key ? keyControls(message) : [])));
     redriveAll.hidden &&= !letter;
     return item;
@@ -176,8 +187,9 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
       if (!isCurrent()) return;
       const items = page.messages.map(renderOrKeep), focused = document.activeElement;
       if (isFirst) list.replaceChildren();
-      if (hasSequences && !isBackward) list.prepend(...items.reverse());
-      else list.append(...(hasSequences ? items.reverse() : items));
+      if (!isAscending) items.reverse();
+      if (isAscending === isBackward) list.prepend(...items);
+      else list.append(...items);
       if (list.contains(focused)) focused.focus({ preventScroll: true });
       if (isFirst || isBackward) neighbours.before = page.before;
       if (isFirst || !isBackward) Object.assign(neighbours, { start: page.newer, hasMore: page.has_more });
@@ -234,6 +246,7 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
     const isCurrent = begin();
     const { since, until, start, ...others } = readForm(form);
     filters = others;
+    isAscending = false;
     tail.setAttribute("aria-pressed", true);
     const latest = async () => {
       const page = await read({ action: "read_messages", ...filters });
@@ -271,14 +284,15 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
     request: { action: "redrive_all", stream },
     fields: [
       { name: "subject", label: "Only on this subject", value: filters.subject, hint: "all" },
-      { name: "origin", label: "Only from this stream", hint: "all" },
-      { name: "consumer", label: "Only from this consumer", hint: "all" },
+      { name: "origin", label: "Only from this stream", value: filters.origin, hint: "all" },
+      { name: "consumer", label: "Only from this consumer", value: filters.consumer, hint: "all" },
     ],
   }), { hidden: true });
   const search = (event) => {
     event?.preventDefault();
     const { start, ...others } = readForm(form);
     [filters, earlier] = [others, []];
+    isAscending = !hasSequences || Boolean(start || filters.since);
     go(start ? { start } : {});
   };
   const form = html("form", { class: "controls search", submit: search },

@@ -34,22 +34,23 @@ const renderValue = (value) => {
   return html(value.href ? "a" : "span", { href: value.href, class: value.tone }, value.text, bar);
 };
 
-const renderField = ({ name, label, value = "", is_long: isLong, type, choices, hint }) => {
-  const attributes = { name, type, placeholder: hint, autocomplete: "off", spellcheck: "false", step: type === "datetime-local" && 1 };
+const renderField = ({ name, label, value = "", is_long: isLong, type, choices, hint, syntax }) => {
+  const attributes = { name, type, placeholder: hint, autocomplete: "off", spellcheck: "false", step: type === "datetime-local" && 1, min: type === "number" && "0", required: type === "file" };
   const input = choices?.length
     ? html("select", { name }, choices.map((choice) => html("option", {}, choice)))
     : html(isLong ? "textarea" : "input", attributes);
   if (value) input.value = value;
   input.shown = input.value;
-  return html("label", { class: isLong && "long" }, label, input);
+  return html("label", { class: isLong && "long" }, label, input, syntax && renderMeaning(input, syntax));
 };
 
 // Returns the values of a form. A time is in the browser's zone. Of the settings, only the changed ones count.
 const readForm = (form) => {
   const values = {};
-  for (const { name, type, value, shown } of form.elements) {
+  for (const { name, type, value, shown, files } of form.elements) {
     if (!name || (value === "" && ["number", "datetime-local"].includes(type))) continue;
-    if (!name.startsWith("settings.")) values[name] = type === "datetime-local" ? new Date(value).toISOString() : value;
+    if (type === "file") values[name] = files[0];
+    else if (!name.startsWith("settings.")) values[name] = type === "datetime-local" ? new Date(value).toISOString() : value;
     else if (value !== shown) (values.settings ??= {})[name.slice("settings.".length)] = value;
   }
   return values;

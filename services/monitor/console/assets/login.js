@@ -39,11 +39,12 @@ const describeFailure = (error) => {
 // Returns the response, or throws the monitor's error.
 const send = async (endpoint, body, { headers: more, signal } = {}) => {
   const headers = { "Content-Type": "application/json", ...authorization(), ...more };
-  const response = await fetch(`ui/${endpoint}`, { method: "POST", headers, body: JSON.stringify(body), signal });
+  const response = await fetch(`ui/${endpoint}`, { method: "POST", headers, body: body instanceof File ? body : JSON.stringify(body), signal });
   if (response.status === 401) endSession();
   if (response.ok) return response;
   const { error } = await response.json().catch(() => ({}));
   if (typeof error === "string" && response.status < 500) throw new Refusal(error, response.status);
+  if (response.status === 413) throw new Refusal("The request is larger than the proxy allows.", response.status);
   throw new Error(`the monitor or a proxy responded with status ${response.status}`);
 };
 

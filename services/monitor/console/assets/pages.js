@@ -2,6 +2,7 @@
 
 const SEARCH_DELAY_MS = 250;
 const LABEL_CHARS_MAX = 12;
+const UNWRAPPED_CHARS_MAX = 12;
 
 const withParameters = (changes) => {
   const parameters = new URLSearchParams(location.search);
@@ -39,8 +40,12 @@ const renderTable = ({ title, columns, rows, empty, paging, more }) => {
     const content = paging && sort ? html("a", { href: withParameters({ sort, offset: 0 }) }, label) : label;
     return html("th", { scope: "col", class: isNumber && "number", "aria-sort": order }, content);
   };
-  const cell = (row) => (column, at) =>
-    html(at ? "td" : "th", { scope: !at && "row", class: column.is_number && "number" }, renderValue(row[at] ?? ""));
+  const cell = (row) => (column, at) => {
+    const value = row[at] ?? "";
+    const attributes = { scope: !at && "row", class: column.is_number && "number", "data-label": column.title };
+    const mayWrap = (value.text ?? value).length > UNWRAPPED_CHARS_MAX;
+    return html(at ? "td" : "th", { ...attributes, "data-wraps": mayWrap }, renderValue(value));
+  };
   const body = html("tbody", {}, rows.map((row) => html("tr", {}, columns.map(cell(row)))));
   const table = html("table", {}, html("thead", {}, html("tr", {}, columns.map(header))), body);
   const scroller = html("div", { class: "scrollable", tabindex: 0, role: "region", "aria-label": title }, table);

@@ -4,25 +4,38 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
-from typing import Annotated
-
-from msgspec import Meta
 
 from natsfleet.monitor.console.login.applied import report_applied
 from natsfleet.monitor.console.login.messages import find_seq_at
-from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_name, send_once
-from natsfleet.monitor.console.settings import parse_settings
+from natsfleet.monitor.console.login.requests import Change, Impact, Outcome, check_name, send_once
+from natsfleet.monitor.console.settings import DEAD_LETTER_STREAM, parse_field, parse_pause, parse_settings
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.jetstream import ApiError, JetStream
 from natsfleet.shared.net.jetstream import ConsumerInfo
 from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_values import CAUSES_KEY, TARGET_KEY
 from natsfleet.shared.wire.plurals import counted
 from natsfleet.shared.wire.times import SECOND_NS, rfc3339
+from natsfleet.shared.wire.typed_values import parse_count
 
 
 class _Info(ConsumerInfo, frozen=True):
     num_pending: int = 0
+
+
+async def _set_letter_target(api: JetStream, config: JsonObject, target: str) -> JsonObject:
+    """Return the consumer's metadata with this stream for its dead letters, or with none."""
+    metadata = dict(config.get("metadata") or {})
+    if not target:
+        metadata.pop(TARGET_KEY, None)
+        metadata.pop(CAUSES_KEY, None)
+        return metadata
+    with suppress(ApiError):  # The user need not be allowed to see it.
+        if await api.find_stream(check_name(target)) is None:
+            raise CommandError(f"there is no stream {target} for the dead letters; create it first")
+    return metadata | {TARGET_KEY: target}
 
 
 class _ConsumerChange(Change, frozen=True):
@@ -53,6 +66,8 @@ class _ConsumerChange(Change, frozen=True):
         if (filters := new.get("filter_subjects")) is not None:
             only = filters[0] if len(filters) == 1 else ""
             new |= {"filter_subject": only, "filter_subjects": [] if only else filters}
+        if DEAD_LETTER_STREAM in new:
+            new["metadata"] = await _set_letter_target(api, config, new.pop(DEAD_LETTER_STREAM))
         config = config | new
         # Permissions can allow one filter alone, if it is in the request's subject.
         suffix = f".{only}" if (only := config.get("filter_subject")) else ""
@@ -85,7 +100,8 @@ class UpdateConsumer(_ConsumerChange, frozen=True, tag="update_consumer"):
         waiting = counted(info.num_pending + info.num_ack_pending, "waiting message")
         effects = []
         if new.get("filter_subjects") and note and info.num_pending + info.num_ack_pending:
-            effects.append(f"It no longer waits for those of its {waiting} that the new filter leaves out.")
+            filters = " or ".join(new["filter_subjects"])
+            effects.append(f"It no longer waits for those of its {waiting} that are not on {filters}.")
         if new.get("inactive_threshold"):
             effects.append(f"Once no client has read it for that long, it is removed with its position and {waiting}.")
         return Impact(" ".join(effects) + note, self.consumer) if effects else None
@@ -106,28 +122,32 @@ class DeleteConsumer(_ConsumerChange, frozen=True, tag="delete_consumer"):
 
 
 class Pause(_ConsumerChange, frozen=True, tag="pause"):
-    """Pauses a consumer, or resumes it with 0 minutes."""
-
-    minutes: Annotated[int, Meta(ge=0, le=10_000_000)]
+    duration: str
 
     def describe(self) -> str:
-        consumer = f"consumer {self.consumer} of {self.stream}"
-        return f"pause {consumer} for {counted(self.minutes, 'minute')}" if self.minutes else f"resume {consumer}"
+        return f"{super().describe()} for {self.duration!r}"
 
     async def run(self, api: JetStream) -> Outcome:
-        until = rfc3339((int(time.time()) + 60 * self.minutes) * SECOND_NS)
-        await send_once(api, self._endpoint("PAUSE"), {"pause_until": until} if self.minutes else None)
-        return Outcome(f"The consumer is paused until {until}." if self.minutes else "The consumer is not paused.")
+        pause_ns = parse_pause(self.duration)
+        until = rfc3339(int(time.time()) * SECOND_NS + pause_ns)
+        await send_once(api, self._endpoint("PAUSE"), {"pause_until": until})
+        return Outcome(f"The consumer is paused until {until}.")
+
+
+class Resume(_ConsumerChange, frozen=True, tag="resume"):
+    async def run(self, api: JetStream) -> Outcome:
+        await send_once(api, self._endpoint("PAUSE"))
+        return Outcome("The consumer is not paused.")
 
 
 class Rewind(_ConsumerChange, frozen=True, tag="rewind"):
     """Lets a consumer go on at a sequence, or at the first message from a time on."""
 
-    seq: Count = 0
+    seq: int | str = ""
     since: datetime | None = None
 
     def describe(self) -> str:
-        return f"{super().describe()} to {self.since or self.seq}"
+        return f"{super().describe()} to {self.since or repr(self.seq)}"
 
     async def assess(self, api: JetStream) -> Impact:
         seq, info, state = await self._find_seq(api), await self._info(api), (await api.stream(self.stream)).state
@@ -147,9 +167,10 @@ class Rewind(_ConsumerChange, frozen=True, tag="rewind"):
         )
 
     async def _find_seq(self, api: JetStream) -> int:
-        if bool(self.seq) == bool(self.since):
+        seq = parse_field(parse_count, str(self.seq)) if self.seq else 0
+        if bool(seq) == bool(self.since):
             raise CommandError("give either a sequence or a time")
         end = (await api.stream(check_name(self.stream))).state.last_seq + 1
-        if self.seq > end:
+        if seq > end:
             raise CommandError(f"the stream ends at sequence {end - 1:,}")
-        return self.seq if self.since is None else await find_seq_at(api, self.stream, self.since) or end
+        return seq if self.since is None else await find_seq_at(api, self.stream, self.since) or end

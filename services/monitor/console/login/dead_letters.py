@@ -6,10 +6,12 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from natsfleet.monitor.console.login.bystanders import find_other_readers, join_names
+from natsfleet.monitor.console.login.letter_counts import FAILURES_MAX, LetterCount, select_letters
+from natsfleet.monitor.console.login.payloads import printable
 from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, explain
-from natsfleet.monitor.console.login.streams import count_messages
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.jetstream import ApiError, JetStream
 from natsfleet.shared.client.redrive.letters import Selection, get_message
 from natsfleet.shared.client.redrive.run import Redrive, Result
 from natsfleet.shared.client.redrive.sender import Sender
@@ -34,7 +36,29 @@ async def _redrive(api: JetStream, stream: str, selection: Selection, sent_befor
 
 async def _check_may_delete(api: JetStream, stream: str) -> None:
     """A letter that is sent but not deleted would be sent again. No message has the sequence 0."""
-    await api.client.request(f"{api.prefix}STREAM.MSG.DELETE.{stream}", b'{"seq":0}')
+    try:
+        await api.call(f"STREAM.MSG.DELETE.{stream}", {"seq": 0})
+    except ApiError as error:
+        if error.rejection is None:
+            raise
+
+
+async def _describe_other_readers(api: JetStream, letters: LetterCount) -> str:
+    """Return sentences about the consumers that get the messages although they have not given them up."""
+    readers = await find_other_readers(api, letters.failures)
+    text = ""
+    if readers.names:
+        verb = "may" if len(letters.failures) > FAILURES_MAX else "will"
+        what = "it" if letters.count == 1 else "some or all of them"
+        text += f" {join_names(readers.names)} {verb} get {what} too."
+    if not (readers.is_complete and letters.is_complete):
+        text += " Not all of the other consumers could be checked. Each whose filter matches gets a new message."
+    return text
+
+
+def _list_origins(letters: LetterCount) -> str:
+    origins = {failure.origin for failure in letters.failures}
+    return join_names(origins) if origins else "their origins"
 
 
 class RedriveLetter(Change, frozen=True, tag="redrive"):
@@ -44,10 +68,18 @@ class RedriveLetter(Change, frozen=True, tag="redrive"):
     def describe(self) -> str:
         return f"redrive dead letter {self.seq} of {self.stream}"
 
+    async def assess(self, api: JetStream) -> Impact:
+        info = await api.stream(check_name(self.stream))
+        letters = LetterCount(api, info, select_letters(first_seq=self.seq, last_seq=self.seq))
+        await letters.read()
+        if not letters.failures:
+            raise CommandError(f"{self.stream} has no dead letter {self.seq}")
+        [failure] = letters.failures
+        text = f"This sends the message on {failure.subject} back to {failure.origin}, for {failure.consumer}."
+        return Impact(printable(text + await _describe_other_readers(api, letters)), "")
+
     async def run(self, api: JetStream) -> Outcome:
-        one = Selection(
-            subject=">", origin=None, consumer=None, reason=None, first_seq=self.seq, last_seq=self.seq, limit=1
-        )
+        one = select_letters(first_seq=self.seq, last_seq=self.seq)
         if not (result := await _redrive(api, self.stream, one)).sent:
             raise CommandError("; ".join(map(str, result.skipped)) or f"{self.stream} has no dead letter {self.seq}")
         return Outcome("The message is back in its origin stream.")
@@ -70,11 +102,26 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
 
     async def assess(self, api: JetStream) -> Impact:
         info = await api.stream(check_name(self.stream))
-        count = await count_messages(api, info, self.subject)
-        which = " that have this origin and consumer" if self.origin or self.consumer else ""
-        where = " on this subject" if self.subject else ""
-        text = f"Of {count}{where}, the dead letters{which} go back to their origins."
-        return Impact(text, self.stream, {"last_seq": info.state.last_seq})
+        letters = LetterCount(api, info, self._select(1, info.state.last_seq))
+        await letters.read()
+        if letters.is_complete and not letters.count:
+            raise CommandError(f"{self.stream} has no such dead letter")
+        text = f"This sends {letters.describe('message')}"
+        if self.subject:
+            text += f" on {self.subject}"
+        if self.consumer:
+            text += f" that {self.consumer} has given up"
+        text += f" back to {_list_origins(letters)}.{await _describe_other_readers(api, letters)}"
+        return Impact(printable(text), self.stream, {"last_seq": info.state.last_seq})
+
+    def _select(self, first_seq: int, last_seq: int) -> Selection:
+        return select_letters(
+            subject=check_filter(self.subject),
+            origin=self.origin,
+            consumer=self.consumer,
+            first_seq=first_seq,
+            last_seq=last_seq,
+        )
 
     async def run(self, api: JetStream) -> Outcome:
         subject, sent, skipped = check_filter(self.subject), self.sent, self.skipped
@@ -82,16 +129,7 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
         first = await get_message(api, check_name(self.stream), seq=self.first_seq, next_by_subj=subject)
         last, why = min(first.seq + STEP_SEQUENCES - 1, end) if first else end, ""
         if first is not None and first.seq <= end:
-            selection = Selection(
-                subject=subject,
-                origin=self.origin or None,
-                consumer=self.consumer or None,
-                reason=None,
-                first_seq=first.seq,
-                last_seq=last,
-                limit=None,
-            )
-            result = await _redrive(api, self.stream, selection, sent)
+            result = await _redrive(api, self.stream, self._select(first.seq, last), sent)
             sent, skipped = sent + len(result.sent), skipped + len(result.skipped)
             why = str(result.skipped[0]) if result.skipped else ""
         text = counted(sent, "message is back in its origin stream.", "messages are back in their origin streams.")

@@ -8,7 +8,8 @@ from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
 import msgspec
-from starlette.requests import Request
+from msgspec.structs import asdict
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
 from natsfleet.monitor.console.access.gate import Gate
@@ -17,7 +18,11 @@ from natsfleet.monitor.console.login import (
     consumers,
     dead_letters,
     keys,
+    letter_counts,
+    meanings,
+    message_deletes,
     messages,
+    object_changes,
     objects,
     servers,
     sites,
@@ -53,9 +58,14 @@ UserRequest: TypeAlias = (
     | keys.DeleteKey
     | objects.ReadObjects
     | objects.DownloadObject
+    | object_changes.UploadObject
+    | object_changes.DeleteObject
+    | message_deletes.DeleteMessage
     | subjects.Publish
     | subjects.SendRequest
     | subjects.WatchSubject
+    | meanings.ExplainField
+    | letter_counts.CountLetters
     | dead_letters.RedriveLetter
     | dead_letters.RedriveLetters
     | streams.CreateStream
@@ -67,6 +77,7 @@ UserRequest: TypeAlias = (
     | consumers.UpdateConsumer
     | consumers.DeleteConsumer
     | consumers.Pause
+    | consumers.Resume
     | consumers.Rewind
     | servers.MoveMetaLeader
     | servers.Close
@@ -99,8 +110,28 @@ async def _read_body(request: Request, bytes_max: int) -> object:
     return parse_json(bytes(body), bytes_max=bytes_max)
 
 
+async def _read_request(request: Request) -> UserRequest:
+    """The fields of a form are text, also those that hold a number."""
+    wanted: UserRequest = msgspec.convert(await _read_body(request, REQUEST_BYTES_MAX), UserRequest, strict=False)
+    return wanted
+
+
+def _read_upload(request: Request) -> object_changes.UploadWithContent:
+    """The fields are in the query, and the body is passed on as it arrives."""
+
+    async def read_content() -> AsyncIterator[bytes]:
+        try:
+            async for chunk in request.stream():
+                yield chunk
+        except ClientDisconnect:
+            raise CommandError("the browser has ended the upload early") from None
+
+    fields = msgspec.convert(dict(request.query_params), object_changes.UploadObject, strict=False)
+    return object_changes.UploadWithContent(**asdict(fields), content=read_content())
+
+
 class LoginEndpoints:
-    """Serves `/ui/link`, `/ui/login`, `/ui/logout` and `/ui/request`."""
+    """Serves `/ui/link`, `/ui/login`, `/ui/logout`, `/ui/request` and `/ui/upload`."""
 
     def __init__(self, gate: Gate, log: Logger) -> None:
         self._gate = gate
@@ -121,14 +152,11 @@ class LoginEndpoints:
                 raise _RefusedError(405, "The method must be POST.")
             if reason := self._gate.visitors.why_refused(request):
                 raise _RefusedError(403, reason)
-            if endpoint != "request":
+            if endpoint not in ("request", "upload"):
                 return render_json(await self._change_session(request, endpoint))
             if (session := self._gate.session(request)) is None:
                 raise _RefusedError(401, "The session has ended. Log in again.")
-            # The fields of a form are text, also those that hold a number.
-            wanted: UserRequest = msgspec.convert(
-                await _read_body(request, REQUEST_BYTES_MAX), UserRequest, strict=False
-            )
+            wanted = _read_upload(request) if endpoint == "upload" else await _read_request(request)
             result = await self._run(wanted, session, self._gate.describe_user(request, session))
             return await self._send_object(result) if isinstance(result, objects.Download) else render_json(result)
         except _RefusedError as error:

@@ -24,7 +24,8 @@ from natsfleet.monitor.console.login.requests import (
     check_name,
     user_of,
 )
-from natsfleet.monitor.console.settings import parse_duration
+from natsfleet.monitor.console.login.text_search import contains_text
+from natsfleet.monitor.console.settings import parse_ttl
 from natsfleet.shared.client.client import RequestError
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
@@ -43,6 +44,7 @@ _SERVER_HEADER_PREFIXES: Final = (
     *("nats-msg-id", "nats-rollup", "nats-stream-source", "nats-ttl"),
 )
 """The starts of the headers that told the server how to store one revision, and do not belong to the next."""
+SUBJECTS_PER_PAGE: Final = 100_000
 DIRECT_SUBJECTS: Final = 1000
 DIRECT_BYTES_MAX: Final = 4 << 20
 _END_OF_BATCH: Final = "204"
@@ -55,7 +57,7 @@ class _Subjects(Struct, frozen=True):
 
 
 class SubjectsPage(Struct, frozen=True):
-    """The message counts of up to 100,000 of a stream's `total` matching subjects."""
+    """The message counts of one page of a stream's `total` matching subjects."""
 
     state: _Subjects
     total: int = 0
@@ -85,11 +87,25 @@ async def _find_hidden(api: JetStream, stream: str, subjects: Sequence[str], sho
     return hidden
 
 
-async def list_latest(api: JetStream, info: StreamInfo, pattern: str, start: int, show: Show, log: Logger) -> Messages:
-    """Return a page of the last messages on subjects, by name. `start` counts subjects from 1, also hidden ones."""
+async def list_latest(
+    api: JetStream,
+    info: StreamInfo,
+    pattern: str,
+    start: int,
+    show: Show,
+    log: Logger,
+    *,
+    name_of: Callable[[str], str] = str,
+) -> Messages:
+    """Return a page of the last messages on subjects, by name. `start` counts subjects from 1, also hidden ones.
+
+    If the names have another order than the subjects, each of the server's pages is sorted by itself.
+    """
     stream, offset, use_direct_get = info.name, max(start - 1, 0), bool(info.config.get("allow_direct"))
-    page = await read_subjects(api, stream, pattern, offset)
-    subjects, found, at, deadline_s = sorted(page.state.subjects), list[Message](), 0, time.monotonic() + SEARCH_S
+    skipped = offset % SUBJECTS_PER_PAGE
+    page = await read_subjects(api, stream, pattern, offset - skipped)
+    subjects = sorted(page.state.subjects, key=name_of)[skipped:]
+    found, at, deadline_s = list[Message](), 0, time.monotonic() + SEARCH_S
     hidden, checked_until = set[str](), 4 * LANES
     while at < len(subjects) and len(found) < PAGE_MESSAGES and time.monotonic() < deadline_s:
         if use_direct_get and at >= checked_until:
@@ -144,8 +160,8 @@ class ReadKeys(Request, frozen=True, tag="read_keys"):
         return await list_latest(api, info, prefix + check_filter(self.subject), self.start, self._show, log)
 
     def _show(self, stored: StoredMessage) -> Message | None:
-        key, text = stored.subject.split(".", 2)[2], self.text.encode().lower()
-        is_wanted = text in key.encode().lower() or text in stored.data.lower()
+        key = stored.subject.split(".", 2)[2]
+        is_wanted = contains_text(key.encode(), self.text) or contains_text(stored.data, self.text)
         if is_wanted and is_marker(stored) and self.find_deleted and is_valid_literal_subject(self.subject or ">"):
             return replace(describe(stored, key=key), is_deleted=True)
         return describe(stored, key=key) if is_wanted and not is_marker(stored) else None
@@ -202,6 +218,27 @@ class PutKey(_KeyChange, frozen=True, tag="put_key"):
     def describe(self) -> str:
         return f"set key {self.key!r} of {self.stream}"
 
+    def _choose_ttl(self, current: str) -> str:
+        """Return the value of the header, or an empty string for none."""
+        wanted = current if self.ttl is None else self.ttl.strip()
+        if wanted in ("", current):
+            return wanted
+        ttl_ns = parse_ttl(wanted)
+        return "never" if ttl_ns is None else format_go_duration(ttl_ns)
+
+    async def _drops_history(self, api: JetStream, last: StoredMessage | None) -> bool:
+        """An earlier revision that outlives this one would become the key's value again."""
+        if last is None or is_marker(last) or self._choose_ttl(_ttl_of(last)) in ("", "never", _ttl_of(last)):
+            return False
+        return (await api.stream(self.stream)).config.get("max_msgs_per_subject") != 1
+
+    async def assess(self, api: JetStream) -> Impact | None:
+        if not (self.ttl and self.revision and await self._drops_history(api, await self._last(api))):
+            return None
+        return Impact(
+            f"This removes the earlier revisions of {self.key}, which would come back when it expires.", self.key
+        )
+
     async def run(self, api: JetStream) -> Outcome:
         data, last = to_bytes(self.payload, self.encoding), await self._last(api)
         revision, headers, ttl = self.revision, list[str](), ""
@@ -212,9 +249,11 @@ class PutKey(_KeyChange, frozen=True, tag="put_key"):
             ttl = _ttl_of(last)
         elif last is not None:
             revision = revision or last.seq
-        if self.ttl is not None and (wanted := self.ttl.strip()) != ttl:
-            ttl = wanted if wanted in ("", "never") else format_go_duration(parse_duration(wanted))
-        seq = await self._store(api, data, headers + [f"{_TTL}: {ttl}"] * bool(ttl), revision)
+        if ttl := self._choose_ttl(ttl):
+            headers.append(f"{_TTL}: {ttl}")
+        if await self._drops_history(api, last):
+            headers.append("Nats-Rollup: sub")
+        seq = await self._store(api, data, headers, revision)
         return Outcome(f"The key has revision {seq}.")
 
 
@@ -224,7 +263,8 @@ class DeleteKey(_KeyChange, frozen=True, tag="delete_key"):
 
     async def assess(self, api: JetStream) -> Impact:
         last = await self._last(api)
-        return Impact(f"This deletes one key, whose value has {format_bytes(len(last.data) if last else 0)}.", self.key)
+        size = format_bytes(len(last.data) if last else 0)
+        return Impact(f"This deletes one key, {self.key}, whose value has {size}.", self.key)
 
     async def run(self, api: JetStream) -> Outcome:
         await self._store(api, b"", DELETE_HEADERS, self.revision)

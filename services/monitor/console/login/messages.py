@@ -12,13 +12,16 @@ from msgspec import Struct
 
 from natsfleet.monitor.console.login.payloads import Message, describe
 from natsfleet.monitor.console.login.requests import Count, Request, check_filter, check_name, user_of
+from natsfleet.monitor.console.login.text_search import contains_text
 from natsfleet.monitor.console.publishers import find_publisher
+from natsfleet.monitor.console.settings import parse_field
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
-from natsfleet.shared.client.redrive.letters import StoredMessage, get_message
+from natsfleet.shared.client.redrive.letters import StoredMessage, get_message, parse_letter
 from natsfleet.shared.operations.errors import NotFoundError
 from natsfleet.shared.operations.messages import read_message
 from natsfleet.shared.subjects.tokens import overlap
+from natsfleet.shared.wire.typed_values import parse_list
 
 T = TypeVar("T")
 
@@ -121,8 +124,9 @@ class _Search:
 class ReadMessages(Request, frozen=True, tag="read_messages"):
     """Reads the page that ends `before` a sequence, or begins at `start` or at the time `since`, or else the last page.
 
-    `subject` may have several filters, separated by spaces. `header` is a part of a header line, `text` a part of the
-    payload, and `publisher` a part of the publisher's user or site. The case of ASCII letters is ignored.
+    `subject` may be a list of filters. `header` is a part of a header line, `text` a part of the payload, and `publisher`
+    a part of the publisher's user or site. The case of ASCII letters is ignored.
+    `origin` and `consumer` select dead letters.
     """
 
     stream: str
@@ -134,10 +138,12 @@ class ReadMessages(Request, frozen=True, tag="read_messages"):
     header: str = ""
     text: str = ""
     publisher: str = ""
+    origin: str = ""
+    consumer: str = ""
 
     @property
     def _filters(self) -> list[str]:
-        return [each for each in self.subject.split(" ") if each]
+        return parse_field(parse_list, self.subject)
 
     async def run(self, api: JetStream) -> Messages:
         filters = [check_filter(each) for each in self._filters]
@@ -170,8 +176,12 @@ class ReadMessages(Request, frozen=True, tag="read_messages"):
         filters = self._filters
         if len(filters) > 1 and not any(overlap(stored.subject, each) for each in filters):
             return False
-        if self.text and self.text.encode().lower() not in stored.data.lower():
+        if self.text and not contains_text(stored.data, self.text):
             return False
+        if self.origin or self.consumer:
+            letter = parse_letter(stored)
+            if letter is None or self.origin not in ("", letter.origin) or self.consumer not in ("", letter.consumer):
+                return False
         if self.publisher and not ((publisher := find_publisher(stored)) and publisher.matches(self.publisher)):
             return False
         # Clients differ in whether a space follows the colon.

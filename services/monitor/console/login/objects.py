@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64decode
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
@@ -18,6 +19,15 @@ from natsfleet.shared.operations.object_info import parse_info, parse_object
 from natsfleet.shared.telemetry.log import Logger
 
 
+def _decode_name(subject: str) -> str:
+    """Return the name that an object is sorted by. The last token of its subject has it in base64."""
+    token = subject.rpartition(".")[2]
+    try:
+        return urlsafe_b64decode(f"{token}==").decode(errors="replace").casefold()
+    except ValueError:
+        return token
+
+
 class ReadObjects(Request, frozen=True, tag="read_objects"):
     """Reads a page of objects whose names contain `text`. An entry's `key` is the name, and its `size` the object's."""
 
@@ -27,7 +37,7 @@ class ReadObjects(Request, frozen=True, tag="read_objects"):
 
     async def run(self, api: JetStream, log: Logger) -> Messages:
         prefix = bucket_prefix(info := await api.stream(check_name(self.stream)), "OBJ", "$O")
-        return await list_latest(api, info, f"{prefix}M.>", self.start, self._show, log)
+        return await list_latest(api, info, f"{prefix}M.>", self.start, self._show, log, name_of=_decode_name)
 
     def _show(self, stored: StoredMessage) -> Message | None:
         info = parse_info(stored)

@@ -25,7 +25,7 @@ class Request(Struct, frozen=True, kw_only=True, tag_field="action", forbid_unkn
 
 
 class Impact(Struct, frozen=True):
-    """What a change would remove or repeat. The user confirms it by typing `name`.
+    """What a change would remove or repeat. The user confirms it by typing `name`, unless that is empty.
 
     `fields` are added to the request, so that it does no more than was shown.
     """

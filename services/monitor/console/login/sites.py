@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Annotated, Final
-
-import msgspec
+from typing import Final
 
 from natsfleet.monitor.console.login.payloads import Message
 from natsfleet.monitor.console.login.requests import Change, Outcome, check_name
 from natsfleet.monitor.console.login.servers import ask_server
 from natsfleet.monitor.console.login.subjects import Replied
+from natsfleet.monitor.console.settings import parse_field
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.system.site_settings import ENDPOINT, ReadSiteLog, SettingsResponse
 from natsfleet.shared.wire.plurals import counted
 from natsfleet.shared.wire.site_settings import LOG_LINES_MAX
+from natsfleet.shared.wire.typed_values import parse_count
 
 TIMEOUT_S: Final = 30.0
 
@@ -25,14 +25,17 @@ class ShowSiteLog(Change, frozen=True, tag="site_log"):
 
     server_id: str
     site: str
-    lines: Annotated[int, msgspec.Meta(ge=1, le=LOG_LINES_MAX)]
+    lines: int | str
 
     def describe(self) -> str:
         return f"read the log of edge site {self.site}"
 
     async def run(self, api: JetStream) -> Outcome:
+        count = parse_field(parse_count, str(self.lines))
+        if not 1 <= count <= LOG_LINES_MAX:
+            raise CommandError(f"a site sends 1 to {LOG_LINES_MAX:,} lines")
         subject = f"$SYS.REQ.SERVER.{check_name(self.server_id)}.{ENDPOINT}"
-        reply = await ask_server(api, subject, ReadSiteLog(self.site, self.lines), timeout_s=TIMEOUT_S)
+        reply = await ask_server(api, subject, ReadSiteLog(self.site, count), timeout_s=TIMEOUT_S)
         response = api.decode(reply, SettingsResponse)
         if response.error:
             raise CommandError(response.error)

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Final, Literal
+from typing import Final
 
 from natsfleet.monitor.console.login.applied import report_applied
+from natsfleet.monitor.console.login.bystanders import find_letter_senders, join_names
 from natsfleet.monitor.console.login.keys import read_subjects
 from natsfleet.monitor.console.login.messages import find_seq_at
 from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
-from natsfleet.monitor.console.settings import display_name, kind_of, parse_settings
+from natsfleet.monitor.console.settings import display_name, parse_settings
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.client.jetstream import JetStream
+from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
 from natsfleet.shared.net.jetstream import StreamInfo, StreamState
 from natsfleet.shared.problems.formatting import format_bytes
+from natsfleet.shared.wire.buckets import StreamKind, classify_config
 from natsfleet.shared.wire.go_json.fields import JsonObject
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.plurals import counted
 
 HISTORY_MAX: Final = 64
@@ -35,28 +38,28 @@ async def _read_info(api: JetStream, stream: str) -> _Info:
     return await api.read(_Info, f"STREAM.INFO.{check_name(stream)}")
 
 
-async def _check_same_stream(api: JetStream, stream: str, created: str) -> None:
+async def check_same_stream(api: JetStream, stream: str, created: str) -> None:
     if created and (await api.stream(check_name(stream))).created != created:
         raise CommandError(f"{stream} has been created anew since it was shown; nothing was removed")
 
 
-def _check_history(stream: str, config: JsonObject) -> None:
-    if kind_of(stream) == "keys" and config.get("max_msgs_per_subject", 1) > HISTORY_MAX:
+def _check_history(kind: StreamKind, config: JsonObject) -> None:
+    if kind == "keys" and config.get("max_msgs_per_subject", 1) > HISTORY_MAX:
         raise CommandError(f"clients support at most {HISTORY_MAX} revisions per key")
 
 
-async def count_messages(api: JetStream, info: StreamInfo, subject: str) -> str:
+async def _count_messages(api: JetStream, info: StreamInfo, subject: str, noun: str) -> str:
     """Return how many messages a stream has on a subject, such as `2 messages`."""
     if check_filter(subject) == ">":
-        return counted(info.state.messages, "message")
+        return counted(info.state.messages, noun)
     page = await read_subjects(api, info.name, subject)
     count, unlisted = sum(page.state.subjects.values()), page.total - len(page.state.subjects)
-    return "at least " * bool(unlisted) + counted(count + unlisted, "message")
+    return "at least " * bool(unlisted) + counted(count + unlisted, noun)
 
 
 class CreateStream(Change, frozen=True, tag="create_stream"):
     name: str
-    kind: Literal["stream", "keys", "objects"] = "stream"
+    kind: StreamKind = "stream"
     settings: Mapping[str, str] = {}
 
     def describe(self) -> str:
@@ -72,11 +75,12 @@ class CreateStream(Change, frozen=True, tag="create_stream"):
                 "subjects": [f"$KV.{name}.>"],
                 "max_msgs_per_subject": 1,
                 "deny_delete": True,
+                "allow_msg_ttl": True,
             }
         elif self.kind == "objects":
             config = {"name": f"OBJ_{name}", "subjects": [f"$O.{name}.C.>", f"$O.{name}.M.>"]}
         config = {"name": name} | (config and config | _BUCKET) | parse_settings(self.kind, self.settings)
-        _check_history(config["name"], config)
+        _check_history(self.kind, config)
         stored = (await send_once(api, f"STREAM.CREATE.{config['name']}", config)).config
         return report_applied(self.kind, f"{name} now exists with these settings.", wanted=config, stored=stored)
 
@@ -91,7 +95,8 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
         return f"change {self.stream} with {dict(self.settings)}"
 
     async def assess(self, api: JetStream) -> Impact | None:
-        info, new = await _read_info(api, self.stream), parse_settings(kind_of(self.stream), self.settings)
+        info = await _read_info(api, self.stream)
+        new = parse_settings(classify_config(info.config), self.settings)
         state, losses = info.state, list[str]()
         config = info.config | new
         # A stream that discards new messages stays above a lowered limit, until it is told to discard old ones.
@@ -111,16 +116,18 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
             )
         if state.messages and (count := info.config.get("num_replicas", 1) - max(config.get("num_replicas", 1), 1)) > 0:
             losses.append(f"{count} of the copies of {counted(state.messages, 'message')}")
-        return Impact(f"The new settings remove {' and '.join(losses)}.", display_name(self.stream)) if losses else None
+        return Impact(f"The new settings remove {' and '.join(losses)}.", display_name(info.config)) if losses else None
 
     async def run(self, api: JetStream) -> Outcome:
-        new = parse_settings(kind_of(self.stream), self.settings)
-        _check_history(self.stream, new)
-        config = (await api.stream(check_name(self.stream))).config | new
+        info = await api.stream(check_name(self.stream))
+        kind = classify_config(info.config)
+        new = parse_settings(kind, self.settings)
+        _check_history(kind, new)
+        config = info.config | new
         if "duplicate_window" not in new and 0 < config.get("max_age", 0) < config.get("duplicate_window", 0):
             config["duplicate_window"] = config["max_age"]  # The server refuses a longer one.
         stored = (await send_once(api, f"STREAM.UPDATE.{self.stream}", config)).config
-        return report_applied(kind_of(self.stream), "The server has applied the settings.", wanted=new, stored=stored)
+        return report_applied(kind, "The server has applied the settings.", wanted=new, stored=stored)
 
 
 class DeleteStream(Change, frozen=True, tag="delete_stream"):
@@ -136,12 +143,18 @@ class DeleteStream(Change, frozen=True, tag="delete_stream"):
         state = (info := await _read_info(api, self.stream)).state
         contents = f"{counted(state.messages, 'message')} of {format_bytes(state.bytes)}"
         contents += f" and {counted(state.consumer_count, 'consumer')}"
-        return Impact(f"This removes {contents} for good.", display_name(self.stream), {"created": info.created})
+        text = f"This removes {contents} for good."
+        senders = await find_letter_senders(api, self.stream)
+        if senders.names:
+            text += f" It gets the dead letters of {join_names(senders.names)}, which will wait until it exists again."
+        if not senders.is_complete:
+            text += " Not all consumers could be checked for whether they send their dead letters to it."
+        return Impact(text, display_name(info.config), {"created": info.created})
 
     async def run(self, api: JetStream) -> Outcome:
-        await _check_same_stream(api, self.stream, self.created)
+        await check_same_stream(api, self.stream, self.created)
         await send_once(api, f"STREAM.DELETE.{check_name(self.stream)}")
-        return Outcome(f"{display_name(self.stream)} is deleted.")
+        return Outcome(f"{self.stream} is deleted.")
 
 
 class Purge(Change, frozen=True, tag="purge"):
@@ -162,17 +175,33 @@ class Purge(Change, frozen=True, tag="purge"):
 
     async def assess(self, api: JetStream) -> Impact:
         info = await api.stream(check_name(self.stream))
-        count = await count_messages(api, info, self._filter)
-        extent = f"of {info.state.messages:,}" if self._filter else f"({format_bytes(info.state.bytes)})"
+        count = await _count_messages(api, info, self._filter, "revision" if self.key else "message")
+        if self.key:
+            extent = f"of the key {self.key}"
+        elif self.subject:
+            extent = f"of {info.state.messages:,}, those on {self.subject},"
+        else:
+            extent = f"({format_bytes(info.state.bytes)})"
         fields: dict[str, int | str] = {"before": info.state.last_seq + 1, "created": info.created}
-        return Impact(f"This removes {count} {extent} for good.", display_name(self.stream), fields)
+        return Impact(f"This removes {count} {extent} for good.", display_name(info.config), fields)
 
     async def run(self, api: JetStream) -> Outcome:
         check_filter(self._filter)
-        await _check_same_stream(api, self.stream, self.created)
+        try:
+            purged = await self._purge(api)
+        except ApiError as error:
+            # A purge that a preview has bounded can be repeated, as it must be if its leader has just gone.
+            if error.err_code != ErrorCode.UNAVAILABLE or not (self.before and self.created):
+                raise
+            await retry(lambda: self._purge(api))
+            return Outcome("The messages of the preview were deleted.")
+        return Outcome(f"{counted(purged, 'message was', 'messages were')} deleted.")
+
+    async def _purge(self, api: JetStream) -> int:
+        await check_same_stream(api, self.stream, self.created)
         body = {name: value for name, value in (("filter", self._filter), ("seq", self.before)) if value}
         response = await send_once(api, f"STREAM.PURGE.{check_name(self.stream)}", body or None)
-        return Outcome(f"{counted(response.purged, 'message was', 'messages were')} deleted.")
+        return response.purged
 
 
 class MoveLeader(Change, frozen=True, tag="move_leader"):

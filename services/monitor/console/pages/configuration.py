@@ -7,21 +7,12 @@ from typing import Final
 import msgspec
 
 from natsfleet.monitor.console.pages.layout import Settings, Value
-from natsfleet.monitor.console.settings import SETTINGS, Kind
+from natsfleet.monitor.console.settings import DEAD_LETTER_STREAM, SETTINGS, Kind, read_letter_target
 from natsfleet.monitor.system.raw_json import indent_json
-from natsfleet.shared.config.units import HOUR, MILLISECOND, MINUTE, SECOND
 from natsfleet.shared.problems.formatting import format_bytes
 from natsfleet.shared.wire.go_json.fields import JsonObject
-from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.typed_values import spell_duration
 
-_UNITS: Final = {
-    "day": 24 * HOUR,
-    "hour": HOUR,
-    "minute": MINUTE,
-    "second": SECOND,
-    "millisecond": MILLISECOND,
-    "nanosecond": 1,
-}
 _DURATIONS: Final = frozenset(
     (
         *("max_age", "duplicate_window", "subject_delete_marker_ttl", "ack_wait", "backoff", "max_expires"),
@@ -32,15 +23,6 @@ _SIZES: Final = frozenset(("max_bytes", "max_msg_size"))
 _UNSET: Final = {"filter_subjects": "all", "inactive_threshold": "never", "duplicate_window": "none", "ack_wait": ""}
 _SHOWN_ELSEWHERE: Final = frozenset(("name", "durable_name", "filter_subject", "pause_until"))
 _SERVER_METADATA: Final = "_nats."
-
-
-def spell_duration(value_ns: int) -> str:
-    """Return a positive duration exactly, such as `1 hour 30 minutes`."""
-    parts = []
-    for unit, size in _UNITS.items():
-        count, value_ns = divmod(value_ns, size)
-        parts += [counted(count, unit)] if count else []
-    return " ".join(parts)
 
 
 def _describe(name: str, value: object) -> str:
@@ -65,6 +47,8 @@ def describe_settings(kind: Kind, config: object) -> Settings:
     values: JsonObject = dict(config) if isinstance(config, dict) else {}
     if only := values.get("filter_subject"):
         values["filter_subjects"] = [only]
+    if kind == "consumer":
+        values[DEAD_LETTER_STREAM] = read_letter_target(values)
     items: dict[str, Value] = {}
     for setting in SETTINGS[kind]:
         text = _describe(setting.name, values.pop(setting.name, None))

@@ -230,7 +230,13 @@ async def sessions(context: Context) -> Page:
 async def _find(context: Context, options: Mapping[str, object]) -> Client | None:
     """Return the open connection that the options select, or else the one that closed last."""
     for state in ({"only_clients": True}, {"state": _CLOSED, "sort": "stop"}):
-        details = {"auth": True, "subscriptions": True, "rates": True, "acc": context.parameters.account, "limit": 1}
+        details = {
+            "auth": True,
+            "subscriptions_detail": True,
+            "rates": True,
+            "acc": context.parameters.account,
+            "limit": 1,
+        }
         if clients := await list_clients(context, {**details, **state, **options}):
             return max(clients, key=lambda client: client.connection.stop)
     return None
@@ -291,16 +297,22 @@ def traffic_facts(peer: Peer) -> dict[str, Value]:
 
 
 def subject_list(peer: Peer) -> list[Section]:
-    subjects = sorted(peer.subscriptions_list)
+    subjects = sorted(map(str, peer.list_subscriptions()))
     title = f"The first {SUBJECTS_MAX} subscriptions" if len(subjects) > SUBJECTS_MAX else "Subscriptions"
     return [Code(title, "\n".join(subjects[:SUBJECTS_MAX]))] if subjects else []
 
 
-def close_action(server: ServerRef, cid: int, label: str) -> Action:
+def close_action(server: ServerRef, cid: int, who: str) -> Action:
     request: dict[str, str | int] = {"action": "close", "server": server.name, "server_id": server.id, "cid": cid}
-    return Action(
-        label, f"Close connection {cid} on {server.name}? Its client may connect again.", request, is_destructive=True
-    )
+    question = f"Close connection {cid} of {who} on {server.name}? It may connect again."
+    return Action("Close the connection", question, request, is_destructive=True)
+
+
+def _name_client(connection: Connection) -> str:
+    name = connection.name or connection.mqtt_client or "the client"
+    if user := name_user(connection):
+        name += f" (user {user})"
+    return f"{name} at {connection.address}"
 
 
 def _describe(context: Context, client: Client) -> list[Section]:
@@ -319,5 +331,5 @@ def _describe(context: Context, client: Client) -> list[Section]:
         "Last activity": time_cell(each.last_activity),
         "Closed": time_cell(each.stop),
     }
-    tools = [] if each.stop else [Tools("Actions", "", [close_action(client.server, each.cid, "Close the connection")])]
+    tools = [] if each.stop else [Tools("Actions", "", [close_action(client.server, each.cid, _name_client(each))])]
     return [Facts("State", facts), *tools, *subject_list(each)]

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from natsfleet.monitor.console.pages.layout import Action, Field, Tools
-from natsfleet.monitor.console.settings import SETTINGS, Kind, display_name, kind_of
+from natsfleet.monitor.console.settings import SETTINGS, Kind, display_name, read_letter_target
 from natsfleet.shared.system.stream_lists import ConsumerRow, StreamDetail, StreamRow
+from natsfleet.shared.wire.buckets import StreamKind, classify_config
 from natsfleet.shared.wire.go_json.fields import JsonObject
 
 _ENCODING: Final = Field("encoding", "The text above is", choices=("text", "hex"))
 _DESTRUCTIVE: Final = ("purge", "delete_stream", "rewind", "delete_consumer")
+_PURGE_FILTERS: Final[Mapping[StreamKind, Sequence[Field]]] = {
+    "stream": (Field("subject", "Only this subject", hint="all"),),
+    "keys": (Field("key", "Only this key", hint="all"),),
+    "objects": (),
+}
 _NOUNS: Final = {"stream": "stream", "keys": "key-value bucket", "objects": "object store"}
 
 
@@ -18,7 +25,14 @@ def _setting_fields(kind: Kind, config: object = None) -> list[Field]:
     """Return the fields for a new object, or those that can be changed in this configuration."""
     values: JsonObject = config if isinstance(config, dict) else {}
     return [
-        Field(f"settings.{each.name}", each.label, each.format(values), choices=each.choices, hint=each.hint)
+        Field(
+            f"settings.{each.name}",
+            each.label,
+            each.format(values),
+            choices=each.choices,
+            hint=each.hint,
+            syntax=f"{kind}.{each.name}" if each.number or each.is_list else "",
+        )
         for each in SETTINGS[kind]
         if config is None or not each.is_fixed
     ]
@@ -47,9 +61,16 @@ def subject_actions(subject: str) -> list[Action]:
     ]
 
 
+def read_config(row: StreamRow, detail: StreamDetail) -> JsonObject:
+    return detail.config if isinstance(detail.config, dict) else {"name": row.name}
+
+
 def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Tools:
-    name, shown, kind, actions = row.name, display_name(row.name), kind_of(row.name), list[Action]()
-    config = detail.config if isinstance(detail.config, dict) else {}
+    name = row.name
+    config = read_config(row, detail)
+    shown = display_name(config)
+    kind = classify_config(config)
+    actions = list[Action]()
     is_read_only = bool(config.get("sealed") or config.get("mirror"))
 
     def add(label: str, question: str, action: str, *fields: Field, **more: int) -> None:
@@ -58,9 +79,13 @@ def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Too
         )
 
     if kind == "keys" and not is_read_only:
-        ttl = Field("ttl", "Time to live", hint="that of the bucket")
-        value = Field("payload", "Value", is_long=True)
-        add("Add a key", "Add a key?", "put_key", Field("key", "Key"), value, _ENCODING, ttl, revision=0)
+        fields = [Field("key", "Key"), Field("payload", "Value", is_long=True), _ENCODING]
+        if config.get("allow_msg_ttl"):
+            fields.append(Field("ttl", "Time to live", hint="that of the bucket", syntax="ttl"))
+        add("Add a key", "Add a key?", "put_key", *fields, revision=0)
+    elif kind == "objects" and not is_read_only:
+        fields = [Field("file", "File", type="file"), Field("name", "Name of the object", hint="that of the file")]
+        add("Upload", f"Upload an object to {shown}", "upload_object", *fields)
     elif kind == "stream":
         subject = next(iter(detail.subjects), "").removesuffix(">").removesuffix("*")
         if not is_read_only:
@@ -71,12 +96,7 @@ def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Too
     if row.replicas > 1:
         add("Move the leader", f"Let another node lead {name}?", "move_leader")
     if not (config.get("sealed") or config.get("deny_purge")):
-        only = (
-            Field("key", "Only this key", hint="all")
-            if kind == "keys"
-            else Field("subject", "Only this subject", hint="all")
-        )
-        add("Purge", f"Purge {shown}?", "purge", only)
+        add("Purge", f"Purge {shown}?", "purge", *_PURGE_FILTERS[kind])
     add(f"Remove the {_NOUNS[kind]}", f"Remove {shown}?", "delete_stream")
     title = {"stream": "Messages", "keys": "Keys", "objects": "Objects"}[kind]
     return Tools(
@@ -87,19 +107,32 @@ def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Too
         kind if kind in ("keys", "objects") else "messages",
         account_name=account_name,
         is_read_only=is_read_only,
+        allows_deletes=kind == "stream" and not config.get("deny_delete"),
     )
 
 
-def consumer_actions(stream: str, row: ConsumerRow) -> list[Action]:
+def consumer_tools(stream: StreamRow, row: ConsumerRow, account_name: str) -> Tools:
+    count = None
+    if target := letter_target(row):
+        count = {"action": "count_letters", "stream": target, "origin": stream.name, "consumer": row.status.name}
+    actions = _consumer_actions(stream.name, row)
+    return Tools("Actions", stream.account, actions, account_name=account_name, count_request=count)
+
+
+def letter_target(row: ConsumerRow) -> str:
+    return read_letter_target(row.config) if isinstance(row.config, dict) else ""
+
+
+def _consumer_actions(stream: str, row: ConsumerRow) -> list[Action]:
     name = row.status.name
 
-    def build(label: str, question: str, action: str, *fields: Field, **more: int) -> Action:
-        request: dict[str, str | int] = {"action": action, "stream": stream, "consumer": name, **more}
+    def build(label: str, question: str, action: str, *fields: Field) -> Action:
+        request: dict[str, str | int] = {"action": action, "stream": stream, "consumer": name}
         return Action(label, question, request, fields, action in _DESTRUCTIVE)
 
-    position = Field("seq", "To the sequence", type="number"), Field("since", "Or to the time", type="datetime-local")
-    pause = build("Pause", f"Stop the deliveries of {name}?", "pause", Field("minutes", "Minutes", "60"))
-    resume = build("Resume", f"Resume the deliveries of {name}?", "pause", minutes=0)
+    position = Field("seq", "To the sequence", syntax="count"), Field("since", "Or to the time", type="datetime-local")
+    pause = build("Pause", f"Stop the deliveries of {name}?", "pause", Field("duration", "For", "1h", syntax="pause"))
+    resume = build("Resume", f"Resume the deliveries of {name}?", "resume")
     settings = _setting_fields("consumer", row.config)
     return [
         resume if row.is_paused else pause,

@@ -144,7 +144,10 @@ class Lookup(Section, frozen=True):
 
 
 class Field(Struct, frozen=True, omit_defaults=True):
-    """A field whose name starts with `settings.` is sent only if the user has changed it. `hint` shows while it is empty."""
+    """A field whose name starts with `settings.` is sent only if the user has changed it. `hint` shows while it is empty.
+
+    With a `syntax` of `login/meanings.py`, the form shows how the text is understood.
+    """
 
     name: str
     label: str
@@ -152,7 +155,8 @@ class Field(Struct, frozen=True, omit_defaults=True):
     is_long: bool = False
     choices: Sequence[str] = ()
     hint: str = ""
-    type: Literal["", "number", "datetime-local"] = ""
+    type: Literal["", "datetime-local", "file"] = ""
+    syntax: str = ""
 
 
 class Action(Struct, frozen=True, omit_defaults=True):
@@ -176,6 +180,10 @@ class Tools(Section, frozen=True):
     account_name: str = ""
     is_for_any_account: bool = False
     is_read_only: bool = False
+    allows_deletes: bool = False
+    """Single messages can be deleted."""
+    count_request: dict[str, str] | None = None
+    """Its answer is shown above the buttons."""
 
 
 class DeliveryForm(Section, frozen=True):

@@ -89,7 +89,7 @@ async def leafnode(context: Context) -> Page:
                 "Its own page": server_cell(name) if name in context.seen.servers else "",
             }
             actions = list_log_actions(context, server, name=name, account=account)
-            tools = Tools("Actions", "", [*actions, close_action(server, leaf.id, "Close the connection")])
+            tools = Tools("Actions", "", [*actions, close_action(server, leaf.id, f"{name} at {leaf.address}")])
             connections += [Facts(f"Connection to {server.name}", facts), tools, *subject_list(leaf)]
             hub = server.name
     trends = list[Chart]()

@@ -236,7 +236,9 @@ def list_log_actions(context: Context, hub: ServerRef, *, name: str, account: st
     if site is None or not site.takes_settings:
         return []
     request: dict[str, str | int] = {"action": "site_log", "server_id": hub.id, "site": name}
-    return [Action("Show the log", f"Show the log of {name}", request, [Field("lines", "Lines", "100", type="number")])]
+    return [
+        Action("Show the log", f"Show the log of {name}", request, [Field("lines", "Lines", "100", syntax="count")])
+    ]
 
 
 def _kind(problem: SiteProblem) -> Value:

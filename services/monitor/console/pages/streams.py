@@ -12,7 +12,13 @@ from natsfleet.monitor.cluster.quorum import GroupQuorum, compute_quorums
 from natsfleet.monitor.console.pages import charts
 from natsfleet.monitor.console.pages.configuration import describe_settings
 from natsfleet.monitor.console.pages.context import Context, NotFoundError, UnknownError, server_cell, time_cell
-from natsfleet.monitor.console.pages.forms import consumer_actions, create_action, stream_tools
+from natsfleet.monitor.console.pages.forms import (
+    consumer_tools,
+    create_action,
+    letter_target,
+    read_config,
+    stream_tools,
+)
 from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
     Cell,
@@ -26,14 +32,13 @@ from natsfleet.monitor.console.pages.layout import (
     link,
 )
 from natsfleet.monitor.console.pages.unknown import UNKNOWN
-from natsfleet.monitor.console.settings import Kind, kind_of
+from natsfleet.monitor.console.settings import Kind
 from natsfleet.monitor.console.trends.followed import Target
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.shared.problems.formatting import format_bytes, format_count
 from natsfleet.shared.problems.stall import explain_stall
 from natsfleet.shared.system.reports import JetStreamReport
 from natsfleet.shared.system.stream_lists import (
-    BUCKET_PREFIXES,
     ConsumerOrder,
     ConsumerRow,
     StreamDetail,
@@ -43,6 +48,7 @@ from natsfleet.shared.system.stream_lists import (
     StreamzOptions,
     first_streams,
 )
+from natsfleet.shared.wire.buckets import classify_config
 
 MQTT_OWNER: Final = " of MQTT client "
 """In the description of a session's consumer, the client ID follows this text."""
@@ -188,7 +194,9 @@ async def stream(context: Context) -> Page:
     )
     if not name or (found := await find_stream(context, options)) is None:
         raise NotFoundError(f"Account {account} has no stream {name}.")
-    (row, detail), is_bucket = found, name.startswith(BUCKET_PREFIXES)
+    row, detail = found
+    kind = classify_config(read_config(row, detail))
+    is_bucket = kind != "stream"
     facts: dict[str, Value] = {"Account": context.account_cell(account), "Leader": _leader(row), "Storage": row.storage}
     if row.leader:
         facts |= {"Messages": f"{row.messages:,}", "Size": format_bytes(row.bytes)}
@@ -217,7 +225,7 @@ async def stream(context: Context) -> Page:
             "Consumers", CONSUMER_COLUMNS, consumers, found.describe_no_consumers("No consumers were found."), paging
         ),
         *(replica_table("Replicas", group) for group in groups),
-        describe_settings(kind_of(name), detail.config),
+        describe_settings(kind, detail.config),
     ]
     title = f"Bucket {name.partition('_')[2]}" if is_bucket else f"Stream {name}"
     trail = Cell("Buckets", link("buckets")) if is_bucket else Cell("Streams", link("streams"))
@@ -245,6 +253,7 @@ async def consumer(context: Context) -> Page:
         "Unacknowledged": f"{row.status.num_ack_pending:,}",
         "Redelivered": f"{row.status.num_redelivered:,}",
         "Given up at max_deliver": f"{row.status.num_given_up:,}",
+        "Dead letters": _letters_link(account, stream, row),
         "Waiting pull requests": f"{row.status.num_waiting:,}",
         "Delivered up to sequence": f"{row.delivered_seq:,} of {found.detail.last_seq:,}",
         "Ack floor": f"{row.ack_floor_seq:,}",
@@ -260,7 +269,7 @@ async def consumer(context: Context) -> Page:
         Facts("Progress", {"In short": explain_stall(row.status), **_backlog_links(account, stream, row)}),
         Facts("State", facts),
         *charts.build_trends(context, samples, *charts.CONSUMER),
-        Tools("Actions", account, consumer_actions(stream, row), account_name=context.account_name(account)),
+        consumer_tools(found.row, row, context.account_name(account)),
         describe_settings("consumer", row.config),
     ]
     trail = [
@@ -293,6 +302,12 @@ def _find_first_waiting(row: ConsumerRow) -> int:
     if row.status.num_ack_pending:
         return row.ack_floor_seq + 1
     return row.delivered_seq + 1
+
+
+def _letters_link(account: str, stream: str, row: ConsumerRow) -> Value:
+    if not (target := letter_target(row)):
+        return ""
+    return Cell(f"In {target}", link("stream", account=account, stream=target, origin=stream, consumer=row.status.name))
 
 
 def consumer_row(account: str, stream: str, row: ConsumerRow) -> list[Value]:

@@ -51,7 +51,7 @@ async def subject(context: Context) -> Page:
     options = {"auth": True, "only_clients": True, "acc": account, "limit": PAGE_ROWS + 1}
     publishers, subscribers, leafnodes, stored = await asyncio.gather(
         list_clients(context, options | {"publishes_to": name, "state": _OPEN_AND_CLOSED, "sort": "last"}),
-        list_clients(context, options | {"filter_subject": name, "subscriptions": True}),
+        list_clients(context, options | {"filter_subject": name, "subscriptions_detail": True}),
         _list_leafnodes(context, account, name),
         _stream_tables(context, account, name),
     )
@@ -83,8 +83,8 @@ def _describe(client: Client) -> list[Value]:
 
 
 def _format_matches(peer: Peer, subject: str) -> str:
-    matches = [each for each in peer.subscriptions_list if overlap(each, subject)]
-    text = " ".join(matches[:MATCHES_MAX])
+    matches = [str(each) for each in peer.list_subscriptions() if overlap(each.subject, subject)]
+    text = ", ".join(matches[:MATCHES_MAX])
     return f"{text} and {len(matches) - MATCHES_MAX:,} more" if len(matches) > MATCHES_MAX else text
 
 

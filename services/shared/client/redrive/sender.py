@@ -16,13 +16,13 @@ from natsfleet.shared.client.redrive.relay import HOPS_MAX, Relay
 from natsfleet.shared.net.jetstream import ConsumerInfo, StreamInfo
 from natsfleet.shared.subjects.tokens import matches
 from natsfleet.shared.subjects.transform import find_reference
+from natsfleet.shared.wire.buckets import classify_config
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo, is_valid_name
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _PARTITION: Final = re.compile(r"\{\{\s*[pP]artition\s*\(.*\}\}")
 _HEADERS_BYTES_MAX: Final = 65_535
-_BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
 
 
 def list_publish_subjects(stored: str, *, source: str, destination: str) -> list[str]:
@@ -101,11 +101,11 @@ class Sender:
         await self._check_consumers(letter, origin, stored_subject if is_known else None)
         identity = Header(f"Nats-Msg-Id: redrive {self._source} {message.seq} {message.time.isoformat()}")
         required = []
-        if origin.name.startswith(_BUCKET_PREFIXES) or origin.config["max_msgs_per_subject"] == 1:
+        if _is_bucket(origin) or origin.config["max_msgs_per_subject"] == 1:
             last = await get_message(self._api, origin.name, last_by_subj=stored_subject)
             if last is not None and identity in last.headers:
                 return None
-            if last is None and origin.name.startswith(_BUCKET_PREFIXES) and self._to_subject is None:
+            if last is None and _is_bucket(origin) and self._to_subject is None:
                 raise RejectedError("its key has been removed since")
             if last is not None and last.seq > letter.origin_seq:
                 raise RejectedError(f"it would replace the newer value at sequence {last.seq}")
@@ -128,7 +128,7 @@ class Sender:
     async def _needs_relay(self, letter: Letter, origin: StreamInfo) -> bool:
         """Return whether the origin has sourced the message. A relay makes no check for a newer value of a key."""
         config, subject = origin.config, letter.message.subject
-        has_keys = origin.name.startswith(_BUCKET_PREFIXES) or config["max_msgs_per_subject"] == 1
+        has_keys = _is_bucket(origin) or config["max_msgs_per_subject"] == 1
         if self._to_subject is not None or not config.get("sources") or has_keys or _listens(origin, subject):
             return False
         if self._own_info is None:
@@ -223,13 +223,17 @@ class Sender:
         return ack.seq
 
 
+def _is_bucket(stream: StreamInfo) -> bool:
+    return classify_config(stream.config) != "stream"
+
+
 def _listens(stream: StreamInfo, subject: str) -> bool:
     return any(matches(pattern, subject) for pattern in stream.config.get("subjects") or ())
 
 
 def _is_certain_to_receive(consumer: ConsumerInfo, subject: str | None) -> bool:
     """If the stored subject is unknown, only an unfiltered consumer is certain to match."""
-    filters = consumer.config.get("filter_subjects") or [consumer.config.get("filter_subject") or ">"]
+    filters = consumer.filters
     return ">" in filters or (subject is not None and any(matches(item, subject) for item in filters))
 
 

@@ -8,22 +8,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from natsfleet.monitor.console import settings
 from natsfleet.monitor.console.endpoints import render_shell
 from natsfleet.monitor.console.login.applied import report_applied
 from natsfleet.monitor.console.login.payloads import describe, to_bytes, to_editable
 from natsfleet.monitor.console.pages.configuration import describe_settings
 from natsfleet.monitor.console.pages.runbook import _read_entries, parse_entry
 from natsfleet.monitor.console.publishers import Publisher
-from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.redrive.letters import StoredMessage
-from natsfleet.shared.problems.kinds import KINDS
+from natsfleet.shared.problems.kinds import KINDS, build_problem, rank_kinds
 from natsfleet.shared.problems.stall import explain_stall
 from natsfleet.shared.system.reports import ConsumerStatus
 from natsfleet.shared.wire.plurals import counted
 from tests.kit.servers import REPOSITORY
-
-NUMBERS = st.integers(1, 2**63 - 1) | st.integers(1, 999).map(lambda count: count * 3600 * 10**9)
 
 
 @given(st.binary() | st.text("a\r\n\u2028\x85\ufeff\0").map(str.encode))
@@ -32,38 +28,14 @@ def test_edited_value_is_unchanged_by_a_text_field(value):
     assert to_bytes(text.replace("\r\n", "\n").replace("\r", "\n"), encoding) == value
 
 
-@given(NUMBERS)
-def test_shown_setting_is_parsed_to_the_same_number(number):
-    assert (
-        settings.parse_size(settings.format_size(number))
-        == settings.parse_duration(settings.format_exact_duration(number))
-        == number
-    )
+def test_cause_is_listed_above_its_consequences_but_not_above_a_worse_problem():
+    def order(*kinds):
+        return list(rank_kinds(build_problem(kind, "", "") for kind in kinds))
 
-
-def test_units_are_read_as_people_type_them():
-    assert [settings.parse_size(text) for text in ("1.5 GiB", "2mb", "3k", "7")] == [3 << 29, 2 << 20, 3000, 7]
-    assert [settings.parse_duration(text) // 10**9 for text in ("1h30m", "2 days", "1w", "0")] == [
-        5400,
-        172800,
-        604800,
-        0,
-    ]
-    assert settings.parse_count("1,000,000") == 10**6
-
-
-def test_durations_of_forms_differ_from_those_of_go():
-    assert [settings.parse_duration(text) for text in ("1 Min 2 SECS ", "0.5ns0.5ns")] == [62 * 10**9, 1]
-    for text in ("5us", ".5s", "5.s", "+5s", "0.5ns"):
-        with pytest.raises(CommandError):
-            settings.parse_duration(text)
-
-
-@pytest.mark.parametrize("text", ["-1", "1,5", "1e9", "ten", "5 x", "9" * 20, "1h30"])
-def test_ambiguous_or_invalid_number_is_refused(text):
-    for parse in (settings.parse_size, settings.parse_duration, settings.parse_count):
-        with pytest.raises(CommandError):
-            parse(text)
+    assert order("StreamQuorumLost", "MetaQuorumLost", "NodeMissing")[0] == "NodeMissing"
+    assert order("StreamUnderReplicated", "DiskLow", "RouteDown") == ["RouteDown", "StreamUnderReplicated", "DiskLow"]
+    severities = [KINDS[kind].severity for kind in order(*KINDS)]
+    assert len(severities) == len(KINDS) and severities == sorted(severities)
 
 
 def test_setting_that_the_server_has_adjusted_is_named():
