@@ -97,7 +97,7 @@ server: $(BIN)/natsfleet $(VENV)/.bytecode ## Build the server into .venv
 
 build: $(VENV)/.generated server ## Build the server, and install what its tests and benchmarks need
 
-up: server ## Build and start one node with JetStream on 127.0.0.1: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
+up: server ## Build and start one node with JetStream on 127.0.0.1: clients on 4222, monitoring on 8222, the HTTP API on 8280, data in ./data. ARGS="-p 4333" adds flags
 	@exec $(BIN)/natsfleet up $(ARGS)
 
 cluster: server ## Build and start the three nodes of docker-compose.yml as plain processes, with data in ./data/cluster

@@ -34,6 +34,7 @@ services:
       NATS_NKEY: secrets/system.nk
       NATSFLEET_HUB: ${NATS_HOST:-127.0.0.1}:7422,${NATS_HOST:-127.0.0.1}:7423,${NATS_HOST:-127.0.0.1}:7424
       NATSFLEET_CONFIG_DIR: local
+      NATSFLEET_HTTP_API: 0.0.0.0:8280
     volumes: ["secrets:/etc/natsfleet/secrets:ro", "../../local:/etc/natsfleet/local:ro"]
   n1:
     extends: node

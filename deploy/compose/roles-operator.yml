@@ -6,6 +6,7 @@ services:
   n1-router: *operator
   n1-jetstream: *operator
   n1-monitor: *operator
+  n1-http-api: *operator
   n1-resolver:
     <<: *operator
     extends: {file: deploy/compose/nodes.yml, service: n1}
@@ -15,6 +16,7 @@ services:
   n2-router: *operator
   n2-jetstream: *operator
   n2-monitor: *operator
+  n2-http-api: *operator
   n2-resolver:
     <<: *operator
     extends: {file: deploy/compose/nodes.yml, service: n2}
@@ -24,6 +26,7 @@ services:
   n3-router: *operator
   n3-jetstream: *operator
   n3-monitor: *operator
+  n3-http-api: *operator
   n3-resolver:
     <<: *operator
     extends: {file: deploy/compose/nodes.yml, service: n3}

@@ -1,5 +1,6 @@
 # One container per role: docker compose -f docker-compose.yml -f deploy/compose/roles.yml up
 # n1 to n3 only hold a node's network namespace and ports, so that each role can restart without the others.
+# `--profile http-api` adds a container for each node's HTTP API.
 x-network: &network
   entrypoint: [sh, -c, "trap 'exit 0' USR2; sleep infinity & wait", sh]
 # A restart of the holder replaces the namespace. Compose then restarts the roles; after `docker restart` they exit by themselves.
@@ -28,6 +29,10 @@ services:
   n1-monitor:
     <<: *n1
     entrypoint: [natsfleet, monitor]
+  n1-http-api:
+    <<: *n1
+    profiles: [http-api]
+    entrypoint: [natsfleet, http_api]
   n2: *network
   n2-router:
     <<: *n2
@@ -38,6 +43,10 @@ services:
   n2-monitor:
     <<: *n2
     entrypoint: [natsfleet, monitor]
+  n2-http-api:
+    <<: *n2
+    profiles: [http-api]
+    entrypoint: [natsfleet, http_api]
   n3: *network
   n3-router:
     <<: *n3
@@ -48,3 +57,7 @@ services:
   n3-monitor:
     <<: *n3
     entrypoint: [natsfleet, monitor]
+  n3-http-api:
+    <<: *n3
+    profiles: [http-api]
+    entrypoint: [natsfleet, http_api]

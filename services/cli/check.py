@@ -62,6 +62,8 @@ def _check_http_tls(options: Options) -> None:
             ServerContexts(options.tls)
         if options.fleet.account_server is not None and options.fleet.account_server.tls is not None:
             ServerContexts(options.fleet.account_server.tls, verify=options.fleet.account_server.tls.verify)
+        if options.fleet.http_api is not None and options.fleet.http_api.tls is not None:
+            ServerContexts(options.fleet.http_api.tls, verify=options.fleet.http_api.tls.verify)
         if options.operators.url and options.operators.url_tls is not None:
             build_client_context(options.operators.url_tls)
     except (OSError, ValueError) as error:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import sys
 
-ROLES = ("router", "jetstream_node", "resolver", "monitor")
+ROLES = ("router", "jetstream_node", "resolver", "monitor", "http_api")
+HTTP_API_VARIABLE = "NATSFLEET_HTTP_API"
 TOOLS = {
     "admin": "natsfleet.tools.admin",
     "backup": "natsfleet.tools.backup.app",
@@ -27,13 +28,14 @@ TOOLS = {
 USAGE = """\
 Usage: natsfleet COMMAND [FLAGS]
 
-  up [FLAGS]        run a node with JetStream on 127.0.0.1: clients on 4222, monitoring on 8222, data in ./data
+  up [FLAGS]        run a node with JetStream on 127.0.0.1: clients on 4222, monitoring on 8222, HTTP API on 8280
   server [FLAGS]    run a node exactly as nats-server would with these flags
   router [FLAGS]    run only the router of a node, e.g. in its own container
   jetstream_node [FLAGS]
                     run only the JetStream role of a node
   resolver [FLAGS]  run only the account resolver of a node
   monitor [FLAGS]   run only the monitor of a node
+  http_api [FLAGS]  run only the HTTP API of a node
   status [DIR ...]  show which roles of the nodes on this machine are ready; exit code 0 if all are
   store inspect|verify|export [DIR]
                     read the JetStream store of a stopped node; see `natsfleet store --help`
@@ -173,6 +175,11 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
         from natsfleet.supervisor.node.plan import options_for_role
 
         invocation = replace(invocation, adjust=lambda options: options_for_role(options, role=role))
+    if address := os.environ.get(HTTP_API_VARIABLE):
+        from natsfleet.cli.default_http_api import offer_http_api
+
+        adjust_rest = invocation.adjust
+        invocation = replace(invocation, adjust=lambda options: adjust_rest(offer_http_api(options, address)))
     token = os.environ.get(TOKEN_VARIABLE, "")
     if token and (with_defaults or os.environ.get(USE_TOKEN_VARIABLE) == "1"):
         adjust = invocation.adjust

@@ -9,6 +9,7 @@ UP_SYNOPSIS: Final = """Usage: natsfleet up [flags]
 
 Runs a node like `natsfleet server`, with other defaults: the address 127.0.0.1, monitoring and the console's login on
 127.0.0.1:8222, data in ./data, and JetStream unless the configuration has a cluster, gateway or leafnodes block.
+Unless you set a monitoring port, it also offers the HTTP API on 127.0.0.1:8280.
 If NATS_TOKEN is set and the configuration has no logins, clients need that token."""
 
 USAGE: Final = f"""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -24,15 +23,11 @@ from natsfleet.shared.linux.process import schedule_batch
 from natsfleet.shared.linux.usage import node_usage
 from natsfleet.shared.net.https import ServerContexts
 from natsfleet.shared.net.web_server import WebServer, build_uvicorn_config
+from natsfleet.shared.process.asyncio_control import serve_control
 from natsfleet.shared.process.control import (
-    ChangeAccounts,
-    ChannelClosedError,
     ControlChannel,
     Failed,
     Ready,
-    Reload,
-    ReloadAck,
-    Stop,
     create_logger,
 )
 from natsfleet.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
@@ -44,47 +39,6 @@ from natsfleet.shared.wire.internal_subjects import ROLE_USAGE, TRACES
 
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
-
-
-async def serve_control(channel: ControlChannel, on_reload: Callable[[Options], None]) -> None:
-    """Handle supervisor commands until `Stop` arrives or the channel closes. `on_reload` applies reloaded options.
-
-    The commands run in this task, so that an exception restarts the role. asyncio would only log that of a callback.
-    """
-    loop = asyncio.get_running_loop()
-    readable = asyncio.Event()
-
-    def handle_commands() -> bool:
-        """Return whether the role goes on."""
-        try:
-            records = channel.receive()
-        except ChannelClosedError:
-            return False
-        for record in records:
-            if isinstance(record, Stop):
-                return False
-            if isinstance(record, Reload):
-                on_reload(record.options)
-                channel.send(ReloadAck(loaded_at_ns=record.loaded_at_ns))
-            elif isinstance(record, ChangeAccounts):
-                # The monitor holds no account state, so it only needs to acknowledge.
-                channel.send(ReloadAck(loaded_at_ns=record.loaded_at_ns))
-        return True
-
-    def on_writable() -> None:
-        channel.flush()
-        if not channel.has_pending:
-            loop.remove_writer(channel.fd)
-
-    channel.on_pending = lambda: loop.add_writer(channel.fd, on_writable)
-    if channel.has_pending:
-        loop.add_writer(channel.fd, on_writable)
-    loop.add_reader(channel.fd, readable.set)
-    while await readable.wait() and handle_commands():
-        readable.clear()
-    loop.remove_reader(channel.fd)
-    loop.remove_writer(channel.fd)
-    channel.on_pending = None
 
 
 def run(plan: RolePlan) -> int:

@@ -163,7 +163,7 @@ class StatusFiles:
                 self._log.write("ERR", f"Error {purpose}: {error}")
 
 
-_PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket", "mqtt", "account_server")
+_PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket", "mqtt", "account_server", "http_api")
 
 
 def _format_os_error(operation: str, error: OSError) -> str:

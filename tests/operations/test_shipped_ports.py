@@ -75,9 +75,9 @@ class Service(NamedTuple):
 
 
 SERVICES = {
-    "cluster/node.conf": Service("n1", {6222, 7422}),
-    "cluster/node-token.conf": Service("n1", {4222, 6222, 7422}, variables=TOKEN),
-    "cluster/operator.conf": Service("n1", {4222, 6222, 7422}, ("operator",), {"NATS_BIND": "0.0.0.0"}),
+    "cluster/node.conf": Service("n1", {6222, 7422, 8280}),
+    "cluster/node-token.conf": Service("n1", {4222, 6222, 7422, 8280}, variables=TOKEN),
+    "cluster/operator.conf": Service("n1", {4222, 6222, 7422, 8280}, ("operator",), {"NATS_BIND": "0.0.0.0"}),
 }
 SITES = {
     "site/listeners.conf": Service("edge", set()),
@@ -144,9 +144,14 @@ def refuses_http(link):
     return all(probe(url + page).status == 401 for page in PAGES)
 
 
+def refuses_api_caller(link):
+    return probe("http://{}:{}/v1/kv/settings/key".format(*link.getpeername())).status == 401
+
+
 ATTEMPTS = dict.fromkeys((4222, 6222, 7422), refuses_nats) | {
     1883: refuses_mqtt,
     8222: refuses_http,
+    8280: refuses_api_caller,
     8443: refuses_websocket,
 }
 

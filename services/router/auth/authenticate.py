@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 UNKNOWN_ADDRESS: Final = "unknown"
 """The `remote_ip` of a browser that may be behind a proxy. It is in no source network."""
 
-_NO_SECRET_MESSAGE: Final = "A console login from another host needs a secret that the server checks"
+_NO_SECRET_MESSAGE: Final = "A login over HTTP from another host needs a secret that the server checks"
 _PROTOCOLS: Final = (0, 1)
 _LocalResult: TypeAlias = Authorized | Rejected | CheckPassword
 
@@ -195,6 +195,8 @@ class _AuthAttempt:
         return not (self.connect_options.user or self.connect_options.password or self.connect_options.auth_token)
 
     def has_secret(self) -> bool:
+        if self.directory.operator_mode and self.connect_options.jwt:
+            return True  # Without a signature, only a bearer JWT passes.
         return bool(self.connect_options.password or self.connect_options.auth_token or self.connect_options.sig)
 
     def check_address_is_known(self, identity: UserIdentity) -> Rejected | None:

@@ -1,4 +1,4 @@
-"""Takes the console's logins to the client listener, as connections from the browser's address."""
+"""Takes the logins of the console and the HTTP API to the client listener, as connections from the visitor's address."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio
 from natsfleet.router.listeners.client_listeners import ClientListeners
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.net.tls import send_all
-from natsfleet.shared.role_link.console import LINE_BYTES_MAX, TIMEOUT_S, Verdict, Visitor, is_loopback
+from natsfleet.shared.role_link.console import LINE_BYTES_MAX, NEEDS_HTTPS, TIMEOUT_S, Verdict, Visitor, is_loopback
 from natsfleet.shared.telemetry.boundary import Boundary
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -20,10 +20,12 @@ def why_unreachable(visitor: Visitor, options: Options) -> str:
     """Return why a client in the visitor's place could not use the client port, or an empty string."""
     if visitor.is_local:
         return ""
-    if is_loopback(options.host) and not (visitor.is_address_known and is_loopback(visitor.ip)):
+    is_on_loopback = visitor.is_address_known and is_loopback(visitor.ip)
+    if is_loopback(options.host) and not is_on_loopback and not visitor.is_api_caller:
         return "the client port listens only on loopback, so the console takes no login from elsewhere"
     if options.tls is not None and not options.allow_non_tls and not visitor.tls_version:
-        return "the client port requires TLS, so the console takes a login from elsewhere only over HTTPS"
+        taker = "the HTTP API" if visitor.is_api_caller else "the console"
+        return f"the client port requires TLS, so {taker} takes a login from elsewhere {NEEDS_HTTPS}"
     return ""
 
 

@@ -90,10 +90,7 @@ class DirectConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         try:
-            for item in self._parser.feed(data):
-                if self._is_closed:
-                    return
-                self._on_item(item)
+            self._parser.feed_all(data, self._on_item)
         except ValueError as error:
             self._lose(f"the connection was lost ({error})")
 

@@ -157,7 +157,7 @@ class Handshake:
         return info
 
     async def _log_in(self, stream: BufferedByteStream, info: ServerInfo) -> None:
-        options = {"verbose": False, "headers": True, "no_responders": True, "protocol": 1}
+        options = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True, "protocol": 1}
         names = {"name": PRODUCT, "lang": "python3", "version": PRODUCT_VERSION}
         fields = self._login.connect_fields(info.nonce)
         await stream.send(f"CONNECT {json.dumps({**options, **names, **fields})}\r\nPING\r\n".encode())

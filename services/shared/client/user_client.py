@@ -36,7 +36,8 @@ _TIMEOUT_CHECK_S: Final = 0.05
 _ASK_FOR_OUTCOMES: Final = b'INFO {"natsfleet_outcomes":true}\r\n'
 _REPLIES_SID: Final = b"replies"
 _REMOVED_SID: Final = re.compile(r' \(sid "(\w+)"\)$')
-_NO_RESPONDERS: Final = b"NATS/1.0 503"
+_NO_RESPONDERS: Final = b"NATS/1.0 503\r\n"
+"""With a text after it, the status comes from a stream that cannot answer."""
 _TOO_MANY_REQUESTS: Final = b"NATS/1.0 429"
 _INBOX_HINT: Final = "allow that subject, or choose an inbox prefix that the user may subscribe to"
 _RATE_LIMIT_TEXT: Final = "the user is over its rate limit"

@@ -27,6 +27,9 @@ def map_tls_blocks(options: Options, change: Callable[[TlsOptions], TlsOptions])
         leafnodes = replace(leafnodes, tls=changed(leafnodes.tls), remotes=remotes)
     if account_server is not None:
         account_server = replace(account_server, tls=changed(account_server.tls))
+    http_api = options.fleet.http_api
+    if http_api is not None:
+        http_api = replace(http_api, tls=changed(http_api.tls))
     return replace(
         options,
         tls=changed(options.tls),
@@ -36,7 +39,7 @@ def map_tls_blocks(options: Options, change: Callable[[TlsOptions], TlsOptions])
         websocket=websocket and replace(websocket, tls=changed(websocket.tls)),
         mqtt=mqtt and replace(mqtt, tls=changed(mqtt.tls)),
         operators=replace(options.operators, url_tls=changed(options.operators.url_tls)),
-        fleet=replace(options.fleet, account_server=account_server),
+        fleet=replace(options.fleet, account_server=account_server, http_api=http_api),
     )
 
 

@@ -56,8 +56,8 @@ class PageGuard:
         # A browser sends `Sec-Fetch-Mode` only to loopback and over HTTPS, where a certificate proves the name.
         if request.scope["scheme"] == "https" or "sec-fetch-mode" in headers or not _is_browser(headers):
             return False
-        own = _try_parse(f"http://{headers.get('host', '')}")
-        return own is None or not (own in self._allowed or _is_private_name(own.host))
+        own = try_parse_origin(f"http://{headers.get('host', '')}")
+        return own is None or not (own in self._allowed or is_private_name(own.host))
 
     def _is_page_allowed(self, headers: Mapping[str, str]) -> bool:
         page = _find_page(headers)
@@ -71,10 +71,10 @@ def _is_browser(headers: Mapping[str, str]) -> bool:
 
 def _find_page(headers: Mapping[str, str]) -> Origin | None:
     """Return the origin of the page that has caused a request, if the request names it."""
-    return _try_parse(headers.get("origin", headers.get("referer", "")))
+    return try_parse_origin(headers.get("origin", headers.get("referer", "")))
 
 
-def _try_parse(url: str) -> Origin | None:
+def try_parse_origin(url: str) -> Origin | None:
     try:
         return parse_origin(url)
     except ValueError:
@@ -92,7 +92,7 @@ def _is_from_other_site(request: Request) -> bool:
         return False
     page = _find_page(headers)
     host = headers.get("x-forwarded-host", headers.get("host", ""))
-    return page is None or page != _try_parse(f"{page.scheme}://{host}")
+    return page is None or page != try_parse_origin(f"{page.scheme}://{host}")
 
 
 def _add_headers(send: Send, *, is_shared: bool) -> Send:
@@ -109,7 +109,7 @@ def _add_headers(send: Send, *, is_shared: bool) -> Send:
     return send_with_headers
 
 
-def _is_private_name(host: str) -> bool:
+def is_private_name(host: str) -> bool:
     """Return whether a host is an address, or a name that the public DNS does not have."""
     try:
         ip_address(host)

@@ -133,6 +133,19 @@ class WebServer(uvicorn.Server):
                 self._spawn(self._accept_loop(listener))
         self._on_start()
 
+    def stop_accepting(self) -> None:
+        """Close the listener, and retire the connections."""
+        for server in getattr(self, "servers", ()):
+            server.close()
+        for task in self._tasks:
+            task.cancel()
+        self.retire_connections()
+
+    def retire_connections(self) -> None:
+        """Close each connection once it has no request in progress."""
+        for connection in list(self.server_state.connections):
+            connection.shutdown()
+
     async def main_loop(self) -> None:
         """Keep the `Date` header current until cancelled. uvicorn would wake ten times as often, to check for signals."""
         while not await self.on_tick(0):
@@ -154,6 +167,9 @@ class WebServer(uvicorn.Server):
             await self._handshake_slots.acquire()
             try:
                 connection, _ = await loop.sock_accept(listener)
+            except asyncio.CancelledError:
+                listener.close()
+                raise
             except OSError:
                 self._handshake_slots.release()
                 await asyncio.sleep(ACCEPT_RETRY_DELAY_S)

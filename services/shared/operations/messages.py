@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
@@ -21,6 +22,7 @@ from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
 _DIRECT_GET: Final = "$JS.API.DIRECT.GET."
 _NO_STATUS: Final = b"NATS/1.0\r\n"
+_REPLICA_IS_BEHIND: Final = ("503 No Leader", "503 Replica Unavailable")
 _ADDED_HEADERS_START: Final = b"\r\nNats-Stream: "
 _ADDED_HEADERS: Final = re.compile(
     rb"\r\nNats-Stream: [^\r]*\r\nNats-Subject: ([^\r]*)\r\nNats-Sequence: (\d+)\r\nNats-Time-Stamp: ([^\r]*)\r\n"
@@ -82,6 +84,9 @@ async def _get_directly(client: UserClient, stream: str, get: Get) -> StoredMess
         return _parse_direct_reply(reply)
     if reply.status.startswith("404"):
         return None
+    if reply.status in _REPLICA_IS_BEHIND:
+        with suppress(DeniedError):
+            return await _get_from_leader(client, stream, get)
     if reply.status.startswith("403"):
         raise DeniedError(reply.status.removeprefix("403 "))
     raise UnavailableError(f"{stream} did not answer a get: {reply.status or 'the reply has no headers'}")

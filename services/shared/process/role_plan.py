@@ -28,6 +28,7 @@ LEAF_LISTENER: Final = "leafnodes"
 MONITORING_LISTENER: Final = "monitoring"
 PROFILE_LISTENER: Final = "profile"
 ACCOUNT_SERVER_LISTENER: Final = "account_server"
+HTTP_API_LISTENER: Final = "http_api"
 
 
 class Identity(Struct, frozen=True, kw_only=True):

@@ -1,6 +1,6 @@
-"""A console login. The monitor opens a role link that the router treats as a client from the browser's address.
+"""A login of the console or the HTTP API: a role link that the router treats as a client from the visitor's address.
 
-The monitor sends a `Visitor` and the router a `Verdict`, each as one line of JSON. The client protocol follows.
+The role sends a `Visitor` and the router a `Verdict`, each as one line of JSON. The client protocol follows.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from msgspec import Struct
 CONSOLE_ROLE: Final = "console"
 LINE_BYTES_MAX: Final = 4096
 TIMEOUT_S: Final = 5.0
+NEEDS_HTTPS: Final = "only over HTTPS"
+"""The end of the refusal of a visitor without TLS."""
 
 
 class Visitor(Struct, frozen=True, kw_only=True):
-    """What the monitor knows of a browser."""
+    """What a role knows of a browser or another HTTP client."""
 
     ip: str
     port: int = 0
@@ -27,6 +29,8 @@ class Visitor(Struct, frozen=True, kw_only=True):
     """The browser has proved that it runs on the server's host."""
     tls_version: str = ""
     tls_cipher: str = ""
+    is_api_caller: bool = False
+    """It has come to the HTTP API, whose own listener decides who can reach it."""
 
 
 class Verdict(Struct, frozen=True):

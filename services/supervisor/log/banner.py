@@ -11,6 +11,7 @@ from natsfleet.shared.process.role_plan import (
     ACCOUNT_SERVER_LISTENER,
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
+    HTTP_API_LISTENER,
     LEAF_LISTENER,
     MONITORING_LISTENER,
     MQTT_LISTENER,
@@ -136,6 +137,8 @@ def ready_lines(options: Options, plan: NodePlan, *, addresses: Mapping[str, str
             yield "INF", f"Listening for MQTT clients on {listener.scheme}://{address}"
         elif listener.name == ACCOUNT_SERVER_LISTENER:
             yield "INF", f"Listening for account JWT requests on {listener.scheme}://{address}/jwt/v1"
+        elif listener.name == HTTP_API_LISTENER:
+            yield "INF", f"Listening for HTTP API requests on {listener.scheme}://{address}/v1"
         elif listener.name == LEAF_LISTENER:
             yield "INF", f"Listening for leafnode connections on {address}"
         elif listener.name == NATS_LISTENER:

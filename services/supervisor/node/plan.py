@@ -10,12 +10,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from natsfleet.shared.config.options.node import Options, needs_resolver_role
+from natsfleet.shared.config.options.node import HttpApiOptions, Options, needs_resolver_role
 from natsfleet.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
 from natsfleet.shared.process.role_plan import (
     ACCOUNT_SERVER_LISTENER,
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
+    HTTP_API_LISTENER,
     LEAF_LISTENER,
     MONITORING_LISTENER,
     MQTT_LISTENER,
@@ -58,6 +59,8 @@ class ListenerSpec(Struct, frozen=True, kw_only=True):
                 return f"error starting profiler: {reason}"
             case "account_server":
                 return f"Can't start the account server: {reason}"
+            case "http_api":
+                return f"Can't start the HTTP API: {reason}"
             case "websocket":
                 return f"Unable to listen for websocket connections: {reason}"
             case "mqtt":
@@ -101,9 +104,11 @@ def plan_node(options: Options, *, roles: tuple[RoleSpec, ...] = ROLES) -> NodeP
 
 
 def _describe_requirement(role: RoleSpec) -> str:
-    return {JETSTREAM: "JetStream", RESOLVER: "operator mode with a system account"}.get(
-        role.needs[0], f"a {role.needs[0]} port"
-    )
+    return {
+        JETSTREAM: "JetStream",
+        RESOLVER: "operator mode with a system account",
+        HTTP_API_LISTENER: "fleet { http_api }",
+    }.get(role.needs[0], f"a {role.needs[0]} port")
 
 
 def _expand_instances(role: RoleSpec, options: Options) -> tuple[RoleSpec, ...]:
@@ -127,12 +132,14 @@ def options_for_up(options: Options) -> Options:
     """Apply the defaults of `natsfleet up`: monitoring on port 8222 with the console's login, data in ./data, JetStream.
 
     JetStream stays off if it is explicitly disabled, or if the node joins other servers, whose JetStream it would
-    affect.
+    affect. The HTTP API is offered only with the default monitoring port, because a second node on a host has another.
     """
     monitored = options.http_port != 0 or options.https_port != 0
     fleet = options.fleet if options.fleet.data_dir else replace(options.fleet, data_dir=UP_DATA_DIR)
     if fleet.console.login is None:
         fleet = replace(fleet, console=replace(fleet.console, login=True))
+    if fleet.http_api is None and not monitored:
+        fleet = replace(fleet, http_api=HttpApiOptions())
     is_standalone = options.cluster is None and options.gateway is None and options.leafnodes is None
     if options.jetstream is None and is_standalone and not options.jetstream_disabled:
         from natsfleet.shared.config.options.jetstream import JetStreamOptions
@@ -190,6 +197,8 @@ def _plan_listeners(options: Options) -> list[ListenerSpec]:
         add(PROFILE_LISTENER, _profiling_host(options), options.profiling_port, "http")
     if (accounts := options.fleet.account_server) is not None:
         add(ACCOUNT_SERVER_LISTENER, accounts.host, accounts.port, "http" if accounts.tls is None else "https")
+    if (api := options.fleet.http_api) is not None and api.port != 0:
+        add(HTTP_API_LISTENER, api.host, api.port, "http" if api.tls is None else "https")
     if (websocket := options.websocket) is not None and websocket.port != 0:
         add(WEBSOCKET_LISTENER, websocket.host, websocket.port, "ws" if websocket.tls is None else "wss", for_clients)
     if (mqtt := options.mqtt) is not None and mqtt.port != 0:

@@ -84,6 +84,14 @@ ROLES: Final = (
         libraries=_TRIO,
     ),
     RoleSpec(
+        name="http_api",
+        module="natsfleet.http_api.app",
+        comm="nf-http",
+        listeners=("http_api",),
+        needs=("http_api",),
+        link=OPENS_LINKS,
+    ),
+    RoleSpec(
         name="monitor",
         module="natsfleet.monitor.app",
         comm="nf-monitor",

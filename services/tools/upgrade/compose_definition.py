@@ -21,6 +21,7 @@ _PROXY_VARIABLE: Final = re.compile(r"(?i)(http|https|ftp|no|all)_proxy")
 """The Docker client adds these from its own configuration."""
 _DEFAULT_SHM_BYTES: Final = 64 << 20
 _MAY_HOLD_SECRETS: Final = ("command", "entrypoint", "healthcheck", "labels", "logging")
+_HTTP_API_PORT: Final = 8280
 _STATE_DIRECTORIES: Final = ("/var/lib/natsfleet", "/etc/natsfleet/secrets")
 _GUARDED_VARIABLES: Final = {
     "NATS_TOKEN": Risk("NATS_TOKEN", "clients would need another token, or none"),
@@ -420,6 +421,8 @@ def find_risks(old: Service, new: Service) -> list[Risk]:
         return risks  # the token also decides on which interfaces the ports are published
     for port in get_ports(old):
         same = [each for each in get_ports(new) if each["target"] == port["target"]]
+        if not same and port["target"] == _HTTP_API_PORT and not now.get("NATSFLEET_HTTP_API"):
+            continue  # the files of release 1.2.0, to which a rollback returns, have no HTTP API
         if {each.get("host_ip") or "0.0.0.0" for each in same} != {
             each.get("host_ip") or "0.0.0.0" for each in get_ports(old) if each["target"] == port["target"]
         } or port.get("published") not in [each.get("published") for each in same]:

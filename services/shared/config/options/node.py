@@ -102,8 +102,8 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     """The CA with which a separate monitor verifies the client port's certificate."""
     trusted_proxies: Annotated[tuple[str, ...], Option("trusted_proxies", "fleet.parse_networks", Restart())] = ()
     """The addresses or networks of the [reverse proxies](docs/howto/expose-the-console.md#behind-nginx) whose
-    `X-Forwarded-For` and `X-Forwarded-Proto` headers count. The WebSocket port takes `X-Forwarded-For` from them
-    too."""
+    `X-Forwarded-For` and `X-Forwarded-Proto` headers count. The HTTP API takes them too, and the WebSocket port
+    takes `X-Forwarded-For`."""
     require_login: Annotated[bool, Option("require_login", "boolean", Restart())] = False
     """[Names and statistics need a login](docs/howto/expose-the-console.md#require-a-login) too. It turns `login`
     on."""
@@ -116,6 +116,15 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     loopback, such as `"https://dash.example.com"`, or `"*"` for all."""
 
     __repr__ = repr_without("scrape_token")
+
+
+class HttpApiOptions(Struct, frozen=True, kw_only=True):
+    """`fleet { http_api { ... } }`. A `port` of -1 picks a free port, and 0 turns the API off."""
+
+    host: Annotated[str, Derived()] = "127.0.0.1"
+    port: Annotated[int, Derived()] = 8280
+    tls: Annotated["TlsOptions | None", Option("tls", "fleet.parse_http_api_tls")] = None
+    allowed_origins: Annotated[tuple[str, ...], Option("allowed_origins", "fleet.parse_origins")] = ()
 
 
 BackupGrant: TypeAlias = Literal["none", "read", "restore"]
@@ -191,8 +200,10 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """How many objects of each kind [have series](docs/metrics.md#the-limit-on-series), besides those in trouble."""
     otlp: Annotated[OtlpOptions | None, Option("otlp", "fleet.parse_otlp", Reload.BY_FIELD)] = None
     console: Annotated[ConsoleOptions, Option("console", "fleet.parse_console", Reload.BY_FIELD)] = ConsoleOptions()
+    http_api: Annotated[HttpApiOptions | None, Option("http_api", "fleet.parse_http_api", Reload.OWN_RULE)] = None
+    """The listener of the [HTTP API](docs/http-api.md#options), with `listen`, `tls` and `allowed_origins`."""
     trust_local_programs: Annotated[bool, Option("trust_local_programs", "boolean", Restart())] = False
-    """Lets the monitor [infer that a script of the server's user is
+    """Lets the monitor and the HTTP API [infer that a script of the server's user is
     local](docs/howto/expose-the-console.md#who-can-log-in). A forwarder of that user can pass for such a script."""
     log_format: Annotated[str, Option("log_format", "fleet.parse_log_format", Restart())] = "text"
     """`json` writes each [log line](docs/howto/observe.md#logs) as an object."""

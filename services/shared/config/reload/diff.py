@@ -102,6 +102,7 @@ def _check_changes(old: Options, new: Options) -> None:
     _refuse_any(changes.take("fleet.console", "fleet.otlp", "fleet.trust_local_programs", "fleet.log_format"))
     _refuse_any(changes.take("fleet.auto_finalize", "fleet.stream_sync_intervals", "fleet.local_reads"))
     require_same("fleet account_server", _account_server)
+    require_same("fleet http_api", _http_api)
     _refuse_any(changes.take("fleet.data_dir"))
     if _loses_no_auth_user(old, new):
         raise _refuse("NoAuthUser", old.no_auth_user, new.no_auth_user)
@@ -235,6 +236,13 @@ def _account_server(options: Options) -> str:
     return "none" if server is None else f"{'http' if server.tls is None else 'https'}://{server.host}:{server.port}"
 
 
+def _http_api(options: Options) -> str:
+    api = options.fleet.http_api
+    if api is None or api.port == 0:
+        return "none"
+    return f"{'http' if api.tls is None else 'https'}://{api.host}:{api.port}"
+
+
 def _loses_no_auth_user(old: Options, new: Options) -> bool:
     """Return whether `no_auth_user` changed, other than by being removed together with its user."""
     if old.no_auth_user == new.no_auth_user:
@@ -349,6 +357,8 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
     yield from take_lines("default_sentinel", "server_tags", "server_metadata", "feature_flags", "jetstream")
     if old.fleet.account_server != new.fleet.account_server:
         yield "Reloaded: fleet account_server"
+    if old.fleet.http_api != new.fleet.http_api:
+        yield "Reloaded: fleet http_api"
     for change in changes.take_rest():
         yield change.format_line()
     yield from _proxy_lines(_trusted_proxies(old), _trusted_proxies(new))

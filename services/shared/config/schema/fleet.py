@@ -15,6 +15,7 @@ from natsfleet.shared.config.options.node import (
     BackupGrant,
     ConsoleOptions,
     FleetOptions,
+    HttpApiOptions,
     LinkAddress,
     OtlpOptions,
     RoleLinkOptions,
@@ -59,18 +60,42 @@ def _listen(entry: Entry) -> Fields:
 
 
 def parse_account_server_tls(entry: Entry) -> TlsOptions:
+    return _parse_https_tls(entry, block="account_server")
+
+
+def _parse_https_tls(entry: Entry, *, block: str) -> TlsOptions:
     for key in as_map(entry.value):
         if key.lower() not in _TLS_KEYS:
-            raise entry.error(f"account_server tls does not support {quote(key)}, only {', '.join(_TLS_KEYS)}")
+            raise entry.error(f"{block} tls does not support {quote(key)}, only {', '.join(_TLS_KEYS)}")
     tls = parse_tls(entry)
     if not tls.certificates:
-        raise entry.error("account_server tls needs cert_file and key_file")
+        raise entry.error(f"{block} tls needs cert_file and key_file")
     if tls.verify != bool(tls.ca_file):
-        raise entry.error("account_server tls needs both verify and ca_file to check client certificates")
+        raise entry.error(f"{block} tls needs both verify and ca_file to check client certificates")
     return tls
 
 
 _ACCOUNT_SERVER_RULES: Final = derive_table(AccountServerOptions) | table(("listen", "*", _listen))
+
+
+def parse_http_api(entry: Entry) -> HttpApiOptions:
+    return read_record(entry, HttpApiOptions(), _HTTP_API_RULES, expected="Expected http_api to be a map")
+
+
+def parse_http_api_tls(entry: Entry) -> TlsOptions:
+    return _parse_https_tls(entry, block="http_api")
+
+
+def _listen_for_http_api(entry: Entry) -> Fields:
+    host, port = host_port(entry)
+    if not -1 <= port <= _PORT_MAX:
+        raise entry.error(
+            f"the http_api port must be up to {_PORT_MAX}, -1 for a random port or 0 for none, got {port}"
+        )
+    return {"host": host or HttpApiOptions().host, "port": port}
+
+
+_HTTP_API_RULES: Final = derive_table(HttpApiOptions) | table(("listen", "*", _listen_for_http_api))
 
 
 def parse_fleet(entry: Entry) -> FleetOptions:

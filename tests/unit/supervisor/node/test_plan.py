@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from natsfleet.shared.config.options.cluster import ClusterOptions
 from natsfleet.shared.config.options.jetstream import JetStreamOptions
 from natsfleet.shared.config.options.listeners import WebsocketOptions
-from natsfleet.shared.config.options.node import ConsoleOptions, FleetOptions, Options
+from natsfleet.shared.config.options.node import ConsoleOptions, FleetOptions, HttpApiOptions, Options
 from natsfleet.shared.config.options.tls import TlsOptions
 from natsfleet.supervisor.node.plan import ListenerSpec, PlanError, options_for_up, plan_node
 from natsfleet.supervisor.node.roles import ROLES
@@ -102,7 +102,7 @@ def test_up_defaults_do_not_override_options() -> None:
         http_port=8222,
         jetstream=JetStreamOptions(),
         store_dir="data",
-        fleet=FleetOptions(data_dir="data", console=ConsoleOptions(login=True)),
+        fleet=FleetOptions(data_dir="data", console=ConsoleOptions(login=True), http_api=HttpApiOptions()),
     )
     explicit = Options(
         https_port=1, jetstream_disabled=True, fleet=FleetOptions(data_dir="x", console=ConsoleOptions(login=False))

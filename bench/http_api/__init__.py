@@ -1,0 +1,1 @@
+"""Compares the HTTP API with a plain Starlette application that uses nats-py."""

@@ -1,0 +1,1 @@
+"""Decides who a caller is, and keeps its connection to the router."""

@@ -1,0 +1,1 @@
+"""HTTP itself: connections, requests and responses, headers, events and problems."""
