@@ -21,6 +21,7 @@ from natsfleet.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
 from natsfleet.jetstream_node.replicas.notifications import NotificationHandler
 from natsfleet.jetstream_node.rpc.coordinator import RpcCoordinator
 from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.jetstream_node.sourcing.orphan_sweeper import OrphanSweeper
 from natsfleet.jetstream_node.storage.default_limit import FreeSpaceWatch
 from natsfleet.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
 from natsfleet.jetstream_node.streams.accounts import limit_storage
@@ -205,6 +206,10 @@ class JetStreamNode:
         )
         nursery.start_soon(core.meta_group.run, listener, core.settings.standalone, name="nodes")
         nursery.start_soon(self._api.purger.run, name="purges")
+        sweeper = OrphanSweeper(
+            core.meta, core.registry, core.leaders, core.requester, domain=core.settings.domain, log=core.resources.log
+        )
+        nursery.start_soon(sweeper.run, name="orphans")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(core.surveyor.run, name="survey")
         nursery.start_soon(self._keep_files, name="files")

@@ -75,7 +75,7 @@ class Site(Node):
 
     def __init__(self, name: str, surroundings: Surroundings, *, more: str = "") -> None:
         super().__init__(name, surroundings)
-        self._more = more
+        self.more = more
 
     def join(self, token: str) -> None:
         """Set the device up with an empty disk, and start it."""
@@ -86,7 +86,7 @@ class Site(Node):
         self.start()
 
     def start(self) -> None:
-        self.configure(f'include "{SITE_FILE}"\n{self._more}')
+        self.configure(f'include "{SITE_FILE}"\n{self.more}')
         super().start()
 
     def client(self) -> AbstractAsyncContextManager[JetStreamClient]:

@@ -142,3 +142,16 @@ async def test_site_without_space_for_two_copies_drops_the_old_one():
         await expect_bucket(site, restored | {"mistake": "1"})
         await cluster.hub.restore(["KV_settings"])
         await expect_bucket(site, restored)
+
+
+@simulated
+async def test_site_fetches_a_skipped_value_once_its_max_payload_admits_it():
+    async with simulated_hub(site_config="max_payload: 100000") as cluster, cluster.client("n1") as js:
+        site, large = cluster.hub.sites["s1"], "x" * 150_000
+        await put(js, large=large, small="1")
+        await expect_bucket(site, {"small": "1"})
+        assert await site.stop()
+        site.more = "max_payload: 200000"
+        site.start()
+        await expect_bucket(site, {"large": large, "small": "1"})
+        assert site.log_text().count("being rebuilt") == 1

@@ -528,7 +528,7 @@ impl ToPy for queries::WaitingConsumer {
     } }
 }
 impl FromPy for commands::AttachSource {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { link, key, deliver, identity, label, after_seq, takes_acks, rebuilds, is_behind_mirror })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { link, key, deliver, identity, label, after_seq, takes_acks, rebuilds, is_behind_mirror, payload_bytes_max })) }
 }
 impl FromPy for commands::Command {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(match variant(value)?.to_str()? {

@@ -123,6 +123,12 @@ class DeleteConsumer(Struct, frozen=True, tag="delete_consumer"):
     created: str
 
 
+class ForgetOrphans(Struct, frozen=True, tag="forget_orphans"):
+    """Note that the origins of these removed mirrors and sources keep no consumer for them. Needs format 13."""
+
+    ids: tuple[str, ...]
+
+
 class BeginPurge(Struct, frozen=True, tag="purge"):
     """Note that all streams which the account has now are to be deleted. Needs format 11."""
 
@@ -168,6 +174,7 @@ MetaEntry: TypeAlias = (
     | DeleteStream
     | RecordConsumers
     | DeleteConsumer
+    | ForgetOrphans
     | BeginPurge
     | CompletePurge
     | PutNode

@@ -16,12 +16,13 @@ from msgspec.structs import asdict, replace
 
 from natsfleet.jetstream_node.meta import entries
 from natsfleet.jetstream_node.meta.entries import LEGACY_NODE_ID, ConsumerRecord, MetaEntry, NodeRecord, Voter
+from natsfleet.jetstream_node.meta.orphans import ORPHANS_MAX, Orphan, list_removed_sources
 from natsfleet.jetstream_node.meta.placement import NodeLoads
 from natsfleet.jetstream_node.schema.config import StreamConfig
 from natsfleet.shared.wire.go_json.decoding import from_json
 from natsfleet.shared.wire.go_json.encoding import to_json
 from natsfleet.shared.wire.go_json.fields import OmitDefault
-from natsfleet.shared.wire.stored_formats import FIRST_LEADER_FORMAT, SEATS_FORMAT
+from natsfleet.shared.wire.stored_formats import FIRST_LEADER_FORMAT, ORPHANS_FORMAT, SEATS_FORMAT
 
 FIRST_GROUP: Final = 1
 VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13)
@@ -161,6 +162,7 @@ class _Snapshot(Struct, frozen=True, kw_only=True):
     backups: OmitDefault[dict[str, int]] = {}
     purges: OmitDefault[dict[str, int]] = {}
     cutoffs: OmitDefault[tuple[tuple[int, int], ...]] = ()
+    orphans: OmitDefault[tuple[Orphan, ...]] = ()
 
 
 class MetaStateMachine:
@@ -188,6 +190,8 @@ class MetaStateMachine:
         """The Unix time of each account's last successful backup."""
         self.purges: dict[str, int] = {}
         """The accounts that are being purged, each with the group ID below which its streams are to be deleted."""
+        self.orphans: dict[str, Orphan] = {}
+        """By ID, oldest first."""
         self._cutoffs: dict[int, int] = {}
         """The `cutoff_ns` of the latest deletions by group, oldest first."""
         self._skipped: list[int] = []
@@ -220,6 +224,9 @@ class MetaStateMachine:
                 return AssignmentChange(before, None) if before else None
             case entries.RecordConsumers() | entries.DeleteConsumer():
                 return self._change_consumers(entry)
+            case entries.ForgetOrphans(ids):
+                for orphan_id in ids:
+                    self.orphans.pop(orphan_id, None)
             case entries.BeginPurge(account):
                 self.purges[account] = self.next_group
             case entries.CompletePurge(account, below):
@@ -254,6 +261,7 @@ class MetaStateMachine:
         before = self.assignments.get((entry.account, entry.config.name))
         if before is None:
             return None
+        self._note_orphans(before, entry.config)
         after = replace(before, config=entry.config, version=index)
         if entry.peers is not None and (entry.peers != before.peers or entry.abandoned or entry.absent):
             origin = before.origin or MoveOrigin(peers=before.peers, config=before.config, started=entry.started)
@@ -288,6 +296,7 @@ class MetaStateMachine:
     def _delete(self, account: str, name: str, *, cutoff_ns: int) -> StreamAssignment | None:
         if (before := self.assignments.pop((account, name), None)) is not None:
             del self.by_group[before.group], self._encoded[before.group]
+            self._note_orphans(before, None)
             self.unsettled.discard(before.group)
             self.loads.record(before.config, before.peers, -1)
             if cutoff_ns:
@@ -295,6 +304,25 @@ class MetaStateMachine:
             if len(self._cutoffs) > CUTOFFS_MAX:
                 del self._cutoffs[next(iter(self._cutoffs))]
         return before
+
+    def _note_orphans(self, before: StreamAssignment, after: StreamConfig | None) -> None:
+        """Record the mirror or sources that a stream loses, unless their origin is known to keep no consumer."""
+        if self.store_format < ORPHANS_FORMAT:
+            return
+        for number, source in enumerate(list_removed_sources(before.config, after)):
+            origin = self.assignments.get((before.account, source.name))
+            if not source.external.api and (origin is None or origin.config.retention == "limits"):
+                continue
+            orphan = Orphan(
+                id=f"{self.applied}.{number}",
+                account=before.account,
+                stream=before.config.name,
+                is_mirror=before.config.mirror is not None,
+                source=source,
+            )
+            self.orphans[orphan.id] = orphan
+            if len(self.orphans) > ORPHANS_MAX:
+                del self.orphans[next(iter(self.orphans))]
 
     def _activate_replacement(self, index: int, entry: entries.ActivateReplacement) -> AssignmentChange | None:
         account, name = entry.account, entry.name
@@ -358,6 +386,7 @@ class MetaStateMachine:
             backups=self.backups,
             purges=self.purges,
             cutoffs=tuple(self._cutoffs.items()),
+            orphans=tuple(self.orphans.values()),
         )
         head, _, tail = json.dumps(to_json(snapshot)).partition("[]")  # `streams` is the first list
         streams = ", ".join([self._encoded[assignment.group] for assignment in self.assignments.values()])
@@ -381,6 +410,7 @@ class MetaStateMachine:
         self.store_format = snapshot.store_format
         self.backups, self.purges = dict(snapshot.backups), dict(snapshot.purges)
         self._cutoffs = dict(snapshot.cutoffs)
+        self.orphans = {orphan.id: orphan for orphan in snapshot.orphans}
         self.epoch, self._skipped = snapshot.epoch, snapshot.skipped
         return snapshot.version
 

@@ -22,6 +22,7 @@ from natsfleet.jetstream_node.schema.config import ConsumerConfig
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.streams.registry import Stream
 from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.copy_requests import CopyRequest
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.lines import encode_headers, escape
 
@@ -60,7 +61,8 @@ def describe_rebuild() -> ApiError:
     """Return the error of a mirror that copies its bucket again."""
     return ApiError(
         ErrorCode.MIRROR_SETUP_FAILED,
-        "the mirror is being rebuilt, because its origin was restored or recreated, or has lost its last changes; "
+        "the mirror is being rebuilt, because its origin was restored or recreated, or has lost its last changes, "
+        "or because max_payload now admits a skipped message; "
         "until it has caught up, it answers from its old copy, or not at all if it had to drop that",
     )
 
@@ -84,9 +86,12 @@ def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> No
         )
 
 
-def build_identity_header(expected: str) -> bytes:
+def build_identity_header(expected: str, *, copy: CopyRequest | None = None) -> bytes:
     """Build the headers of a create or reset request for a sourcing consumer."""
-    return encode_headers({_HEADER: escape(expected) or UNKNOWN})
+    fields = {_HEADER: escape(expected) or UNKNOWN}
+    if copy is not None:
+        fields |= copy.to_header()
+    return encode_headers(fields)
 
 
 def build_identity_response_header(stream: Stream) -> bytes:

@@ -346,6 +346,7 @@ class Link:
         state = await self._query_state()
         if state.is_rebuilding:
             self.warn(describe_rebuild().description)
+        payload_bytes_max = self._store.payload_bytes_max()
         attach = commands.AttachSource(
             link=self.number,
             key=state.key,
@@ -356,6 +357,7 @@ class Link:
             takes_acks=consumer.takes_acks,
             rebuilds=consumer.rebuilds,
             is_behind_mirror=is_behind_mirror(self.origin.source, self.origin.account.streams),
+            payload_bytes_max=payload_bytes_max,
         )
         await self._store.execute(self._group, attach)
         subscriptions = [Subscription(self.origin.account.number, consumer.deliver, self._group << KIND_BITS | SOURCED)]
@@ -372,7 +374,9 @@ class Link:
                 idle_s = state.active / _SECOND_NS
                 is_stalled = not 0 <= idle_s < timeout_s
                 has_delivered |= not is_stalled
-                if self._gap.is_set() or is_stalled:
+                # With its next consumer, a mirror of a bucket fetches the messages that were too large.
+                admits_more = bool(state.removals) and self._store.payload_bytes_max() > payload_bytes_max
+                if self._gap.is_set() or is_stalled or admits_more:
                     self._stall_timeout_s = (
                         STALL_TIMEOUT_S if has_delivered else min(2 * self._stall_timeout_s, STALL_TIMEOUT_MAX_S)
                     )

@@ -42,7 +42,7 @@ DELETION_PAUSE_S: Final = 60.0
 """The time between further attempts to delete a durable consumer on an origin that is away."""
 
 
-class _ConfiguredConsumers:
+class ConfiguredConsumers:
     """The consumers that a stream, or a new one of the same name, uses now. A restore's replacement counts as one."""
 
     def __init__(self, account: Account, stream: str, *, domain: str) -> None:
@@ -190,12 +190,12 @@ class SourceLinks:
         if not owners:
             return
         origin, successors = links[0].origin, _group_by_label(remaining)
-        configured = _ConfiguredConsumers(origin.account, origin.stream.name, domain=self._domain)
+        configured = ConfiguredConsumers(origin.account, origin.stream.name, domain=self._domain)
         for label, removed in owners.items():
             self._nursery.start_soon(self._hand_over, removed, successors.get(label, ()), configured)
 
     async def _hand_over(
-        self, removed: Sequence[Link], successors: Sequence[Link], configured: _ConfiguredConsumers
+        self, removed: Sequence[Link], successors: Sequence[Link], configured: ConfiguredConsumers
     ) -> None:
         """Delete the consumers on one origin, once the remaining links to that origin have theirs."""
         with trio.move_on_after(HANDOVER_TIMEOUT_S):
@@ -212,7 +212,7 @@ def _group_by_label(links: Iterable[Link]) -> dict[str, list[Link]]:
     return groups
 
 
-async def _delete_consumer(link: Link, *, configured: _ConfiguredConsumers, log: Logger) -> None:
+async def _delete_consumer(link: Link, *, configured: ConfiguredConsumers, log: Logger) -> None:
     """Delete a link's consumer. If the origin is known to keep one, go on for as long as the origin is away."""
     from natsfleet.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S  # Lazy import.
 
@@ -230,7 +230,7 @@ async def _delete_consumer(link: Link, *, configured: _ConfiguredConsumers, log:
                 error = as_api_error(failure, log, "a mirror or source")
         if is_late:
             will_retry = link.owns_durable and error.err_code in (ErrorCode.UNAVAILABLE, ErrorCode.STREAM_OFFLINE)
-            remedy = "trying again until this node stops" if will_retry else "delete it on the origin"
+            remedy = "trying again" if will_retry else "delete it on the origin if it remains"
             link.warn(f"cannot delete the consumer {origin.consumer_name}, {remedy}: {error.description!r}")
             if not will_retry:
                 return

@@ -26,6 +26,7 @@ from natsfleet.jetstream_node.transport.requester import Requester, generate_tok
 from natsfleet.shared.engine.queries import SourceView
 from natsfleet.shared.net.jetstream import JetStreamApi, Reply
 from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.copy_requests import CopyRequest
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo, Sequence
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError
@@ -108,7 +109,7 @@ class OriginClient:
     async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
         """Return a consumer that delivers at least the messages after `progress`."""
         if self.source.consumer.name:
-            return replace(await self._reset(progress.identity, timeout_s), rebuilds=progress.rebuilds)
+            return replace(await self._reset(progress, timeout_s), rebuilds=progress.rebuilds)
         while True:
             try:
                 return await self._resume(progress, timeout_s)
@@ -177,12 +178,13 @@ class OriginClient:
         self._may_be_durable = consumer.takes_acks
         return replace(consumer, rebuilds=progress.rebuilds)
 
-    async def _reset(self, identity: str, timeout_s: float) -> OriginConsumer:
+    async def _reset(self, progress: SourceView, timeout_s: float) -> OriginConsumer:
         subject = format_opening_subject(self.source, self.consumer_name)
-        response = await self._request(
-            subject, build_identity_header("" if self.is_mirror else identity), b"", timeout_s
-        )
-        consumer = self._describe(response, self.source.consumer.deliver_subject, identity)
+        restarts = progress.is_rebuilding and progress.seq == 0
+        copy = CopyRequest(removals=progress.removals, is_full=progress.error is not None, restarts=restarts)
+        headers = build_identity_header("" if self.is_mirror else progress.identity, copy=copy)
+        response = await self._request(subject, headers, b"", timeout_s)
+        consumer = self._describe(response, self.source.consumer.deliver_subject, progress.identity)
         if not consumer.takes_acks:
             raise ApiError(ErrorCode.MIRROR_NEEDS_FLOW_ACK if self.is_mirror else ErrorCode.SOURCE_NEEDS_FLOW_ACK)
         return consumer

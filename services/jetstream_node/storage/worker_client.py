@@ -101,7 +101,7 @@ class WorkerClient:
         self._defer = defer
         self._account_id_of = account_id_of
         self._domain = domain
-        self._payload_bytes_max = payload_bytes_max
+        self.payload_bytes_max: Final = payload_bytes_max
         self._dead_letters = dead_letters
         self._log = log
         self.meta_bytes = 0
@@ -212,7 +212,7 @@ class WorkerClient:
             ack_account=short_hash(assignment.account) if self._qualified_acks else "",
             hub_ack_account=short_hash(assignment.account),
             seed=random.getrandbits(63),
-            payload_bytes_max=self._payload_bytes_max(),
+            payload_bytes_max=self.payload_bytes_max(),
         )
         voters = [operations.PeerId(*voter) for voter in assignment.initial_voters]
         placement = operations.Placement(

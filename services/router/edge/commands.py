@@ -13,13 +13,15 @@ from natsfleet.shared.config.units import SECOND
 from natsfleet.shared.engine.events import Delivery
 from natsfleet.shared.net.jetstream import ConsumerInfo
 from natsfleet.shared.system.enrolment import SiteRecord
+from natsfleet.shared.wire.copy_requests import CopyRequest
 from natsfleet.shared.wire.edge import format_command_consumer, format_command_delivery
 from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.lines import encode_headers
 from natsfleet.shared.wire.times import rfc3339
 
 HEARTBEAT_NS: Final = 10 * SECOND
-_ASK_FOR_IDENTITY: Final = b"NATS/1.0\r\nNats-Stream-Identity: unknown\r\n\r\n"
+_ASK_FOR_IDENTITY: Final = {"Nats-Stream-Identity": "unknown"}
 """The response then names the stream's history, by which the site notices a stream that was created again."""
 
 
@@ -61,12 +63,15 @@ class CommandQueue:
             await self._skip_to_waiting(info, end_seq=end_seq)
             await self._create(info.config | {"filter_subjects": filters})
 
-    async def resume(self) -> Delivery | None:
+    async def resume(self, *, with_history: bool = False) -> Delivery | None:
         """Deliver again from the first command that the site has not confirmed. Return JetStream's response, if any."""
         with suppress(RejectedError):  # The response tells the site that the stream or the consumer is missing.
             await self.provide()
         subject = f"{self._client.prefix}CONSUMER.RESET.{self._stream}.{self._consumer}"
-        found = await self._client.request(subject, b"", headers=_ASK_FOR_IDENTITY, timeout_s=self._client.timeout_s)
+        fields = _ASK_FOR_IDENTITY | CopyRequest().to_header() if with_history else _ASK_FOR_IDENTITY
+        found = await self._client.request(
+            subject, b"", headers=encode_headers(fields), timeout_s=self._client.timeout_s
+        )
         return found[0] if found else None
 
     async def _skip_to_waiting(self, info: ConsumerInfo, *, end_seq: int) -> None:

@@ -21,6 +21,7 @@ from natsfleet.shared.engine.events import Delivery
 from natsfleet.shared.engine.messages import Message
 from natsfleet.shared.system.enrolment import SiteRecord
 from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.wire.copy_requests import parse_copy_request
 from natsfleet.shared.wire.edge import MIRROR_API
 
 REQUESTS_MAX: Final = 16
@@ -37,6 +38,7 @@ class _Request(NamedTuple):
     reply: bytes
     body: bytes
     resumes_commands: bool
+    asks_for_history: bool
 
 
 class _Site:
@@ -80,7 +82,8 @@ class SiteMirrors:
                 message.payload[: REQUEST_BYTES_MAX + 1],
                 message.subject.startswith(_RESUME_COMMANDS),
             )
-            request = _Request(message.sender, message.account, message.reply, body, resumes_commands)
+            asks_for_history = parse_copy_request(message.headers[:REQUEST_BYTES_MAX]) is not None
+            request = _Request(message.sender, message.account, message.reply, body, resumes_commands, asks_for_history)
             self._nursery.start_soon(self._serve, site, request, name="site mirror")
 
     def review(self, name: str) -> None:
@@ -104,7 +107,7 @@ class SiteMirrors:
                 account = await self._open_account()
                 if (record := self._enrolled.get(request.cid)) is not None:
                     if request.resumes_commands:
-                        response = await _resume_commands(account, record.name)
+                        response = await _resume_commands(account, record.name, with_history=request.asks_for_history)
                     else:
                         rights = list_mirror_rights(account.edge, record.name, record.group)
                         site.rights |= rights
@@ -140,10 +143,10 @@ class SiteMirrors:
         site.rights = rights
 
 
-async def _resume_commands(account: SiteAccount, name: str) -> MirrorResponse | None:
+async def _resume_commands(account: SiteAccount, name: str, *, with_history: bool) -> MirrorResponse | None:
     """The record is read anew, because the site's group may have changed since its login."""
     record = (await SiteRecords(account.client).read(name)).record
     if account.edge.commands is None or record is None or record.revoked_s:
         return None
-    response = await CommandQueue(account.client, account.edge.commands, record).resume()
+    response = await CommandQueue(account.client, account.edge.commands, record).resume(with_history=with_history)
     return None if response is None else MirrorResponse(response.headers, response.payload)

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from natsfleet.shared.config.declared_json import BUCKET_PREFIX, build_api_config
 from natsfleet.shared.config.options.declarations import DeclaredField, StreamDeclaration
 from natsfleet.shared.subjects.tokens import covers, overlap
-from natsfleet.shared.wire.jetstream_values import SITE_BYTES_KEY, SITE_SUBJECTS_KEY
+from natsfleet.shared.wire.jetstream_values import INTO_KEY, SITE_BYTES_KEY, SITE_SUBJECTS_KEY
 from natsfleet.shared.wire.untrusted_json import parse_json
 
 ANY_SITE: Final = "{site}"
@@ -70,17 +70,20 @@ def read_subject_settings(declaration: StreamDeclaration) -> SubjectSettings:
 
 
 def confine_copy(
-    copy: StreamDeclaration, *, origin: str, site_streams: Iterable[StreamDeclaration], bytes_max: int
+    copy: StreamDeclaration, *, origin: str, site_streams: Iterable[StreamDeclaration], bytes_max: int, into: str = ""
 ) -> StreamDeclaration:
     """Add the rules to a copy, unless its `hub` block sets the same metadata keys.
 
-    `site_streams` are those of the site `ANY_SITE`, and `origin` names the one that feeds the copy.
+    `site_streams` are those of the site `ANY_SITE`, and `origin` names the one that feeds the copy. `into` names the
+    stream that it is merged into, if any.
     """
     declared = parse_json(next((each.json for each in copy.fields if each.name == "metadata"), b"{}"))
     if not isinstance(declared, dict):
         return copy  # The check of the declaration refuses it.
     subjects = _list_copy_subjects(origin, tuple(site_streams))
     rules = {SITE_SUBJECTS_KEY: " ".join(subjects), SITE_BYTES_KEY: str(bytes_max)}
+    if into:
+        rules[INTO_KEY] = into
     metadata = DeclaredField("metadata", json.dumps(rules | declared).encode(), copy.origin)
     others = [each for each in copy.fields if each.name != "metadata"]
     return replace(copy, fields=(*others, metadata))

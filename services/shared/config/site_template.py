@@ -139,7 +139,8 @@ def list_hub_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
                 origin = each.site.name.replace(SITE_PLACEHOLDER, ANY_SITE)
                 # A merged stream takes only subjects that name their site, which the site's other streams need not do.
                 feeding = [stream for stream in site_streams if each.merged is None or stream.name == origin]
-                hub = confine_copy(hub, origin=origin, site_streams=feeding, bytes_max=edge.max_copy_bytes)
+                into = each.merged.name if each.merged else ""
+                hub = confine_copy(hub, origin=origin, site_streams=feeding, bytes_max=edge.max_copy_bytes, into=into)
             streams[hub.name] = _fill_in(hub, site)
     if edge.commands is not None:
         streams[edge.commands.hub.name] = edge.commands.hub

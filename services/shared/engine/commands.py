@@ -159,3 +159,5 @@ class AttachSource(Command[None], frozen=True):
     """The `rebuilds` of the view from which the consumer's start was taken."""
     is_behind_mirror: bool
     """The origin is a mirror that brings messages from another account or domain, so a source counts a hop for them."""
+    payload_bytes_max: int
+    """The `max_payload` that this node has now."""

@@ -1,5 +1,7 @@
 """The keys in a consumer's metadata with which a natsfleet mirror or source asks its origin for notices.
 
+A copy that uses an existing consumer asks in a header of its reset instead, and the origin sets the keys.
+
 Other servers ignore them. The stream worker reads the same keys. See `docs/design/copies.md`.
 """
 
@@ -9,10 +11,39 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+import msgspec
+from msgspec import Struct
+
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
 _HISTORY_KEY: Final = "_nats.fleet.history"
 _REMOVALS_KEY: Final = "_nats.fleet.removals"
 _FULL_KEY: Final = "_nats.fleet.full"
 _VALUE: Final = re.compile(r"[a-z0-9]{1,20}")
+_KEYS: Final = (_HISTORY_KEY, _REMOVALS_KEY, _FULL_KEY)
+_HEADER: Final = "Natsfleet-Copy"
+_HEADER_REGEX: Final = re.compile(rb"(?m)^%b:([^\r\n]*)" % _HEADER.encode())
+
+
+class CopyRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a copy wants from an existing consumer besides the history. A mirror that `restarts` needs all messages."""
+
+    removals: str = ""
+    is_full: bool = False
+    restarts: bool = False
+
+    def to_header(self) -> dict[str, str]:
+        return {_HEADER: msgspec.json.encode(self).decode()}
+
+
+def parse_copy_request(headers: bytes) -> CopyRequest | None:
+    """Return None unless a header block has a valid request."""
+    if (found := _HEADER_REGEX.search(headers)) is None:
+        return None
+    try:
+        return decode_json(found[1], CopyRequest)
+    except InvalidJsonError:
+        return None
 
 
 def build_copy_metadata(*, removals: str, is_full: bool) -> dict[str, str]:
@@ -27,5 +58,10 @@ def build_copy_metadata(*, removals: str, is_full: bool) -> dict[str, str]:
 
 def select_copy_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
     """Return the part of an untrusted request's metadata that `build_copy_metadata` may have written."""
-    keys = (_HISTORY_KEY, _REMOVALS_KEY, _FULL_KEY)
-    return {key: metadata[key] for key in keys if _VALUE.fullmatch(metadata.get(key, ""))}
+    return {key: metadata[key] for key in _KEYS if _VALUE.fullmatch(metadata.get(key, ""))}
+
+
+def replace_copy_metadata(metadata: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
+    """Return a consumer's metadata with the keys of `wanted` that ask for notices, in place of its own."""
+    others = {key: text for key, text in metadata.items() if key not in _KEYS}
+    return dict(sorted((others | select_copy_metadata(wanted)).items()))

@@ -26,6 +26,8 @@ UNSENT_KEY: Final = "natsfleet-edge.unsent"
 SITE_SUBJECTS_KEY: Final = "natsfleet-edge.subjects"
 SITE_BYTES_KEY: Final = "natsfleet-edge.max_copy_bytes"
 """With these two, a stream of the hub limits what its sources take from enrolled sites."""
+INTO_KEY: Final = "natsfleet-edge.into"
+"""Names the merged stream of a site's copy, which then marks each message with its position at the site."""
 
 CAUSES: Final = ("max_deliver", "terminated")
 """The values of `CAUSES_KEY`."""

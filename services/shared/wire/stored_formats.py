@@ -14,6 +14,8 @@ FIRST_LEADER_FORMAT: Final = 8
 """The assignment of a new replicated stream names its first leader."""
 SEATS_FORMAT: Final = 12
 """A move can make a node that is down a voter."""
+ORPHANS_FORMAT: Final = 13
+"""The meta state lists the removed mirrors and sources whose origin may keep a consumer for them."""
 CUTOFFS_FORMAT: Final = 13
 """The meta state has the time from which a deleted stream should have stored nothing."""
 

@@ -117,6 +117,8 @@ pub struct AttachSource {
     pub rebuilds: u64,
     /// The origin is a mirror that brings messages from another account or domain, so a source counts a hop for them.
     pub is_behind_mirror: bool,
+    /// The `max_payload` that this node has now.
+    pub payload_bytes_max: u64,
 }
 
 /// Stream sequences from `first` to `last`, inclusive.

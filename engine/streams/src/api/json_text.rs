@@ -62,6 +62,8 @@ pub struct StreamMetadata {
     pub(crate) site_subjects: Option<Box<str>>,
     /// The size at which the copy of an enrolled site takes no more.
     pub(crate) site_bytes_max: Option<u64>,
+    /// The stream is the copy of an enrolled site, and goes into a merged stream.
+    pub(crate) is_merged: bool,
 }
 
 impl From<Value> for StreamMetadata {
@@ -78,6 +80,7 @@ impl From<Value> for StreamMetadata {
                 .as_str()
                 .and_then(|text| text.parse().ok())
                 .filter(|&bytes| bytes > 0),
+            is_merged: value["natsfleet-edge.into"].as_str().is_some_and(|name| !name.is_empty()),
             text: value.into(),
         }
     }

@@ -26,12 +26,19 @@ const DELAY_NS: i64 = 100_000_000;
 const REPLACED_DELAY_NS: i64 = 30_000_000_000;
 
 impl ConsumerConfig {
+    /// Returns whether this is the consumer of a mirror or source, which may be an existing one.
+    fn feeds_a_copy(&self) -> bool {
+        self.direct || self.sourcing || self.ack_policy == AckPolicy::FlowControl
+    }
+
     fn asks_for_history(&self) -> bool {
-        (self.direct || self.sourcing) && self.is_push() && self.metadata.get(HISTORY_KEY).is_some()
+        self.feeds_a_copy() && self.is_push() && self.metadata.get(HISTORY_KEY).is_some()
     }
 
     pub(crate) fn asks_for_removals(&self) -> bool {
-        self.asks_for_history() && self.ack_policy == AckPolicy::None && self.metadata.get(REMOVALS_KEY).is_some()
+        // A copy's own consumer takes acks only on a stream from which they remove messages.
+        let keeps_messages = self.ack_policy == AckPolicy::None || !(self.direct || self.sourcing);
+        self.asks_for_history() && keeps_messages && self.metadata.get(REMOVALS_KEY).is_some()
     }
 }
 

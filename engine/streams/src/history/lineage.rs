@@ -112,9 +112,14 @@ impl Lineage {
         })
     }
 
-    /// Returns whether the epoch of a sequence is known.
+    /// Returns the ID of the epoch that has assigned a sequence, if that is known.
+    pub(crate) fn epoch_of(&self, seq: u64) -> Option<u64> {
+        let epoch = self.epochs.iter().rfind(|epoch| epoch.after.seq < seq)?;
+        Some(epoch.id).filter(|&id| id != FORGOTTEN)
+    }
+
     fn knows(&self, seq: u64) -> bool {
-        self.epochs.iter().rfind(|epoch| epoch.after.seq < seq).is_some_and(|epoch| epoch.id != FORGOTTEN)
+        self.epoch_of(seq).is_some()
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::progress::{self, SourceProgress};
 use super::record::RESTORED;
+use super::site_positions::SitePositions;
 use super::{known_history, Sourcing};
 use crate::api::Effects;
 use crate::encoding::binary::{Reader, Writer};
@@ -17,11 +18,12 @@ const BYTES_MAX: usize = 256 << 10;
 /// The control plane accepts no longer identity from an origin.
 const IDENTITY_BYTES_MAX: usize = 64;
 
-fn decode(mut rest: Reader<'_>) -> Option<BTreeMap<u64, SourceProgress>> {
+fn decode(mut rest: Reader<'_>) -> Option<(BTreeMap<u64, SourceProgress>, SitePositions)> {
     let mut all = progress::restore(&mut rest)?;
     known_history::restore(&mut all, &mut rest)?;
     all.retain(|_, progress| progress.seq <= SEQUENCE_MAX && progress.identity.len() <= IDENTITY_BYTES_MAX);
-    Some(all)
+    let positions = if rest.0.is_empty() { SitePositions::default() } else { SitePositions::restore(&mut rest)? };
+    Some((all, positions))
 }
 
 impl Sourcing {
@@ -33,6 +35,11 @@ impl Sourcing {
         let start = out.len();
         self.save(out);
         known_history::save(&self.progress, out);
+        let end_of_progress = out.len();
+        self.site_positions.save(out);
+        if out.len() - start > BYTES_MAX {
+            out.truncate(end_of_progress);
+        }
         if out.len() - start > BYTES_MAX {
             out.truncate(start);
         }
@@ -55,9 +62,11 @@ impl Sourcing {
 
     /// Replaces the progress of the sources that both the stream and the backup have.
     pub(super) fn apply_restored(&mut self, body: Reader<'_>) {
-        for (key, progress) in decode(body).unwrap_or_default() {
+        let (all, mut positions) = decode(body).unwrap_or_default();
+        for (key, progress) in all {
             if self.sources.get(key).is_some() {
                 self.progress.insert(key, progress);
+                self.site_positions.take_from(&mut positions, key);
             }
         }
     }

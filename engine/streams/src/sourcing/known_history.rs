@@ -24,11 +24,18 @@ pub(super) struct KnownHistory {
     pub(super) rebuilds: u64,
     /// The mirror is being rebuilt until it has this sequence.
     complete_seq: u64,
+    /// The least `max_payload` with which a message that the mirror has skipped may arrive; 0 if it has skipped none.
+    needed_payload: u64,
 }
 
 impl SourceProgress {
     pub(super) fn is_rebuilding(&self) -> bool {
         self.seq < self.history.complete_seq
+    }
+
+    /// Returns whether a rebuild with this `max_payload` may bring a message that was too large.
+    pub(super) fn can_fetch_skipped(&self, payload_bytes_max: u64) -> bool {
+        (1..=payload_bytes_max).contains(&self.history.needed_payload)
     }
 
     /// Notes that the mirror lacks messages before its position. No history continues an empty lineage.
@@ -59,6 +66,8 @@ pub(super) enum Change<'a> {
     Remove(u64, RemovalNotice),
     /// Two copies do not fit, so the mirror drops the old one before the next is complete.
     SwapEarly,
+    /// The mirror lacks a message that needs this `max_payload`.
+    Skip(u64),
 }
 
 const ADOPT: u8 = 1;
@@ -66,6 +75,7 @@ const FORGET: u8 = 2;
 const REBUILD: u8 = 3;
 const REMOVE: u8 = 4;
 const SWAP_EARLY: u8 = 5;
+const SKIP: u8 = 6;
 
 impl<'a> Change<'a> {
     pub(super) fn propose(&self, key: u64, out: &mut Effects) {
@@ -79,6 +89,10 @@ impl<'a> Change<'a> {
                 }
                 Self::Forget => Writer(body).u8(FORGET),
                 Self::SwapEarly => Writer(body).u8(SWAP_EARLY),
+                Self::Skip(bytes) => {
+                    Writer(body).u8(SKIP);
+                    Writer(body).u64(*bytes);
+                }
                 Self::Rebuild(notice) => {
                     Writer(body).u8(REBUILD);
                     notice.write(body);
@@ -97,6 +111,7 @@ impl<'a> Change<'a> {
             ADOPT => Some(Self::Adopt(rest.string()?, HistoryNotice::read(rest)?)),
             FORGET => Some(Self::Forget),
             SWAP_EARLY => Some(Self::SwapEarly),
+            SKIP => Some(Self::Skip(rest.u64()?)),
             REBUILD => Some(Self::Rebuild(HistoryNotice::read(rest)?)),
             REMOVE => Some(Self::Remove(rest.u64()?, RemovalNotice::read(rest)?)),
             _ => None,
@@ -128,7 +143,7 @@ impl<'a> Change<'a> {
                 contents.begin_rebuild(step, ctx)?;
                 let (lineage, rebuilds) = (Some(notice.lineage), progress.history.rebuilds + 1);
                 *progress = SourceProgress::default();
-                progress.history = KnownHistory { lineage, followed: 0, rebuilds, complete_seq: OPEN };
+                progress.history = KnownHistory { lineage, rebuilds, complete_seq: OPEN, ..KnownHistory::default() };
                 Ok(false)
             }
             Self::Remove(seq, notice) => {
@@ -141,6 +156,12 @@ impl<'a> Change<'a> {
                     contents.store_mut().remove_collected(&notice.seqs);
                 }
                 Ok(note_removals(progress, seq, &notice))
+            }
+            Self::Skip(bytes) => {
+                if !progress.can_fetch_skipped(bytes) {
+                    progress.history.needed_payload = bytes;
+                }
+                Ok(true)
             }
             Self::SwapEarly => {
                 if collected.is_some() {
@@ -195,8 +216,8 @@ pub(super) fn save(all: &BTreeMap<u64, SourceProgress>, out: &mut Vec<u8>) {
     let known = || all.iter().filter(|(_, progress)| progress.history != KnownHistory::default());
     Writer(out).u32(known().count() as u32);
     for (&key, progress) in known() {
-        let KnownHistory { lineage, followed, rebuilds, complete_seq } = &progress.history;
-        for number in [key, *followed, *rebuilds, *complete_seq] {
+        let KnownHistory { lineage, followed, rebuilds, complete_seq, needed_payload } = &progress.history;
+        for number in [key, *followed, *rebuilds, *complete_seq, *needed_payload] {
             Writer(out).u64(number);
         }
         Writer(out).u8(lineage.is_some().into());
@@ -209,8 +230,10 @@ pub(super) fn save(all: &BTreeMap<u64, SourceProgress>, out: &mut Vec<u8>) {
 pub(super) fn restore(all: &mut BTreeMap<u64, SourceProgress>, rest: &mut Reader<'_>) -> Option<()> {
     for _ in 0..rest.u32()? {
         let (key, followed, rebuilds, complete_seq) = (rest.u64()?, rest.u64()?, rest.u64()?, rest.u64()?);
+        let needed_payload = rest.u64()?;
         let lineage = if rest.u8()? == 1 { Some(Lineage::read_stored(rest)?) } else { None };
-        all.entry(key).or_default().history = KnownHistory { lineage, followed, rebuilds, complete_seq };
+        all.entry(key).or_default().history =
+            KnownHistory { lineage, followed, rebuilds, complete_seq, needed_payload };
     }
     Some(())
 }

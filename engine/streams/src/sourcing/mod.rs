@@ -20,6 +20,7 @@ mod origin;
 mod oversized;
 mod progress;
 mod record;
+mod site_positions;
 mod sites;
 mod subscription;
 mod swap;
@@ -49,6 +50,7 @@ use known_history::Change;
 use origin::parse_origins;
 use progress::SourceProgress;
 use record::RESTORED;
+use site_positions::{SitePosition, SitePositions};
 use subscription::SourceSubscription;
 use swap::Swap;
 use table::{Source, SourceTable};
@@ -71,6 +73,7 @@ pub(crate) struct Sourcing {
     /// Replicated progress, by origin key.
     progress: BTreeMap<u64, SourceProgress>,
     earlier: EarlierOrigins,
+    site_positions: SitePositions,
     swap: Option<Box<Swap>>,
 }
 
@@ -179,6 +182,8 @@ impl Sourcing {
         let progress = self.progress.entry(key).or_default();
         let last_seq = progress.seq_of(identity, ctx.format);
         let is_collecting = contents.store().next_copy().is_some();
+        let has_positions = !origin.is_mirror && ctx.format.has(Rule::HISTORIES);
+        let position = has_positions.then(|| SitePosition::find(sourced.message.headers, &origin.name)).flatten();
         let outcome = if seq <= last_seq || (is_collecting && sourced.message.subject.is_empty()) {
             Outcome::Stored
         } else if !ctx.format.has(Rule::CHECKED_SOURCING) || sourced.message.subject.is_empty() {
@@ -188,6 +193,8 @@ impl Sourcing {
             Outcome::OutOfOrder
         } else if origin.is_external_source && exceeds_hop_limit(sourced.message.headers) {
             Outcome::Looped
+        } else if position.is_some_and(|position| self.site_positions.contains(key, position)) {
+            Outcome::Stored
         } else if is_collecting {
             admission::collect(&sourced, contents.store_mut(), ctx).map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         } else {
@@ -197,6 +204,9 @@ impl Sourcing {
         if seq > last_seq && matches!(outcome, Outcome::Stored | Outcome::Looped) {
             if !origin.is_mirror && ctx.format.has(Rule::HISTORIES) {
                 self.earlier.follow(key, progress, identity);
+            }
+            if let Some(position) = position {
+                self.site_positions.insert(key, position);
             }
             progress.advance(&sourced);
         }
@@ -338,12 +348,14 @@ impl Sourcing {
     pub(crate) fn save_histories(&self, out: &mut Vec<u8>) {
         known_history::save(&self.progress, out);
         self.earlier.save(out);
+        self.site_positions.save(out);
     }
 
     /// Call after `restore`.
     pub(crate) fn restore_histories(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         known_history::restore(&mut self.progress, rest)?;
         self.earlier = EarlierOrigins::restore(rest)?;
+        self.site_positions = SitePositions::restore(rest)?;
         Some(())
     }
 }

@@ -48,6 +48,7 @@ struct ExistingConsumer {
 pub(super) struct Origin {
     /// Stable key, independent of the source's position in the configuration.
     pub(super) key: u64,
+    pub(super) name: String,
     pub(super) is_mirror: bool,
     /// A mirror of a bucket, which follows removals and starts over when the history changes.
     pub(super) converges: bool,
@@ -127,6 +128,7 @@ fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig, is_shared
     let is_verbatim = filters == ">" && destinations == ">" && config.subject_transform.is_none();
     Origin {
         key: siphash((0, u64::from(is_mirror)), text.as_bytes()),
+        name: source.name.clone(),
         is_mirror,
         converges: is_mirror && is_bucket(&source.name) && !config.sealed,
         has_objects: is_mirror && is_verbatim && source.name.starts_with("OBJ_"),

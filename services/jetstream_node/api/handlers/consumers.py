@@ -46,6 +46,7 @@ from natsfleet.shared.engine.commands import PauseResult
 from natsfleet.shared.engine.operations import CheckLease
 from natsfleet.shared.engine.queries import ConsumerView
 from natsfleet.shared.wire.base62 import short_hash
+from natsfleet.shared.wire.copy_requests import parse_copy_request
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.quote import quote
 from natsfleet.shared.wire.times import ZERO_TIME
@@ -162,6 +163,8 @@ class ConsumerHandlers:
         self._metadata.check(account, stream, config, has_waited=has_waited)
         name = config.name or token
         existing = stream.consumers.get(name)
+        if existing is not None and not params.config.direct:
+            config = sourcing.keep_copy_request(config, existing=existing.config)
         config = validation.normalize_config(
             config,
             stream=stream.config,
@@ -365,7 +368,18 @@ class ConsumerHandlers:
         """Restart delivery after the ack floor, or at the requested sequence."""
         params = decode_optional(request.body, bodies.Reset, strict=False)
         stream, consumer = request.consumer()
-        view = await self._store.execute(stream.group, commands.Reset(consumer.name, params.seq))
+        copy = parse_copy_request(request.headers)
+        config = sourcing.follow_copy_request(consumer.config, copy, stream=stream)
+        if config != consumer.config and not config.direct:
+            update = self._lifecycle.propose_consumer(
+                request.account, stream, config, name=consumer.name, created=request.now
+            )
+            await self._store.commit(update)
+            consumer = stream.consumers.get(consumer.name, consumer)
+        seq = params.seq
+        if copy is not None and copy.restarts:
+            seq = sourcing.find_restart_seq(config, stream=stream)
+        view = await self._store.execute(stream.group, commands.Reset(consumer.name, seq))
         info = await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
         return _add_identity(info, stream, is_wanted=parse_identity(request.headers) is not None)
 

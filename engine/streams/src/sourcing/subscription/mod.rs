@@ -11,6 +11,7 @@ use super::delivery::{copy_headers, exceeds_hop_limit, parse_delivery_metadata, 
 use super::known_history::Change;
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
+use super::site_positions::SitePosition;
 use super::untrusted::{check_delivery, is_flow_control_subject};
 use super::{oversized, sites, Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
@@ -140,6 +141,7 @@ impl SourceSubscription {
         let substitute = notice.and_then(|notice| oversized::build_substitute(&notice, ctx.config));
         if let Some(notice) = notice {
             ctx.out.events.push(oversized::describe(&notice, &metadata, &self.consumer));
+            self.note_oversized(notice.bytes, ctx.out);
             if substitute.is_none() {
                 self.received.seq = previous; // the next record must name one that is stored
                 return;
@@ -152,6 +154,12 @@ impl SourceSubscription {
             origin.source_header(label, seq, subject, identity).as_deref(),
             origin.is_external_source || self.consumer.is_behind_mirror,
         );
+        if ctx.config.metadata.is_merged && !origin.is_mirror {
+            if let Some(epoch) = self.epoch_of(seq) {
+                // A source with another filter passes over other messages of the same epoch.
+                SitePosition { epoch: epoch ^ origin.fingerprint, seq }.add_to(&mut self.headers, &ctx.config.name);
+            }
+        }
         // Only the leader knows what its origin is. Every replica checks the hops of an external source.
         if self.consumer.is_behind_mirror && !origin.is_mirror && exceeds_hop_limit(&self.headers) {
             self.received.seq = previous; // the next record must name one that is stored

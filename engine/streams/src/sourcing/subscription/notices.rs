@@ -117,8 +117,9 @@ impl SourceSubscription {
         let Some((consumer_seq, notice)) = Notice::parse(message) else {
             return self.fail(&ApiError::new(ErrorCode::BadRequest, "the origin has sent an invalid notice"), ctx.out);
         };
-        // A partial ack counts back from the last consumer sequence, one for each message that is held.
-        let is_among_held = self.consumer.takes_acks && !self.backlog.is_empty();
+        // A partial ack counts back from the last consumer sequence, one for each message that is held. A bucket that
+        // reports its removals keeps its messages whatever is acknowledged.
+        let is_among_held = self.consumer.takes_acks && !self.backlog.is_empty() && !self.notices.converges;
         if consumer_seq != self.received.consumer_seq + 1 || is_among_held {
             return self.report_gap(ctx.out);
         }
@@ -196,6 +197,9 @@ impl SourceSubscription {
         if self.differs(origin) {
             return if converges { Decision::Rebuild } else { Decision::Ignore };
         }
+        if converges && progress.can_fetch_skipped(self.consumer.payload_bytes_max) {
+            return Decision::Rebuild;
+        }
         let can_be_proven = self.overlap != Overlap::None && notice.lineage.end.seq >= start_seq;
         match progress.compare(&notice.lineage, converges) {
             None if start_seq == 0 => Decision::Adopt,
@@ -227,6 +231,20 @@ impl SourceSubscription {
 
     fn adopt(&self, notice: HistoryNotice, out: &mut Effects) {
         Change::Adopt(self.consumer.identity.as_bytes(), notice).propose(self.consumer.key, out);
+    }
+
+    /// Returns the ID of the origin's epoch that has a delivered sequence, if the origin has named it.
+    pub(super) fn epoch_of(&self, seq: u64) -> Option<u64> {
+        self.notices.last_lineage.as_ref()?.epoch_of(seq)
+    }
+
+    /// Has a mirror of a bucket remember that a link has not carried a message of so many bytes.
+    pub(super) fn note_oversized(&self, bytes: u64, out: &mut Effects) {
+        if self.notices.converges {
+            // If another limit than this node's has stopped the message, a rebuild at the present one would do so again.
+            let needed = bytes.max(self.consumer.payload_bytes_max.saturating_add(1));
+            Change::Skip(needed).propose(self.consumer.key, out);
+        }
     }
 
     /// Call once the consumer has passed what was copied before.
