@@ -12,7 +12,7 @@ impl FromPy for handover::Admission {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, claims, mqtt, rate_limits, publisher })) }
 }
 impl FromPy for handover::LeafnodeInfo {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated, site, waits_for_streams, announces_streams, peer_payload_max, is_dialed_hub })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated, site, waits_for_streams, announces_streams, peer_payload_max, is_dialed_hub, confirms_interest })) }
 }
 impl FromPy for handover::NoAuthRule {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { info, metadata, headers })) }
@@ -21,7 +21,7 @@ impl FromPy for handover::OriginSupport {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { clustered, on_unsubscribe, unclustered })) }
 }
 impl FromPy for handover::RemoteServer {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, traces, identifies_requesters, metadata, verifies_stamps })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, traces, identifies_requesters, metadata, verifies_stamps, returns_deliveries })) }
 }
 impl FromPy for handover::RouteAccounts {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(match variant(value)?.to_str()? {

@@ -8,7 +8,6 @@ from __future__ import annotations
 from natsfleet.jetstream_node.schema.config import StreamConfig
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
 from natsfleet.jetstream_node.streams.registry import Account, Registry
-from natsfleet.jetstream_node.streams.staging import is_staged
 from natsfleet.jetstream_node.transport.tags import STREAM_SUBJECT_TAG
 from natsfleet.shared.engine.messages import Subscription
 from natsfleet.shared.wire.internal_subjects import NO_SUBJECTS, stream_subject_queue
@@ -70,11 +69,11 @@ class StreamSubjects:
             del self._announced[group]
         else:
             account, stream = registered
-            is_silent = stream.config.no_ack or is_staged(stream.config)
+            # A staged stream takes no publishes, so the routers acknowledge none on its subjects.
             queue = stream_subject_queue(
                 stream=stream.name,
                 account=account.name,
-                acking_group=None if is_silent else group,
+                acking_group=None if stream.config.no_ack else group,
                 subjects=len(stream.config.subjects),
                 allows_rollups=stream.config.allow_rollup_hdrs,
                 is_work_queue=stream.config.retention == "workqueue",

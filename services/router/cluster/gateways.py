@@ -129,7 +129,11 @@ class EngineGatewayTransport:
             subs_max=ROUTE_INTEREST_MAX,
             ping_interval_ns=self._ping_interval_ns,
             remote=RemoteServer(
-                info.server_name, info.traces, info.identifies_requesters, verifies_stamps=info.verifies_stamps
+                info.server_name,
+                info.traces,
+                info.identifies_requesters,
+                verifies_stamps=info.verifies_stamps,
+                returns_deliveries=info.returns_deliveries,
             ),
             auth_timeout_ns=None,
             timeouts=self._timeouts,

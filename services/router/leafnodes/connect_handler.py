@@ -22,6 +22,7 @@ from natsfleet.router.auth.stamp import VIA_LEAFNODE, encode_login, encode_site
 from natsfleet.router.auth.usage_limits import has_usage_limits, rate_limits
 from natsfleet.router.leafnodes.client_details import describe_pending_leafnode
 from natsfleet.router.leafnodes.duplicates import Duplicates
+from natsfleet.router.leafnodes.negotiation import choose_extensions, describe_accepted, describe_dialed, keeps_sessions
 from natsfleet.router.leafnodes.outbound_handshake import LeafFailed
 from natsfleet.router.leafnodes.payload_limits import PayloadLimits
 from natsfleet.router.leafnodes.policy import (
@@ -56,13 +57,12 @@ from natsfleet.router.leafnodes.site_rights import (
 )
 from natsfleet.router.leafnodes.sites import Sites
 from natsfleet.router.lifecycle.core import RouterCore
-from natsfleet.shared.accounts.registry import GLOBAL_ACCOUNT
 from natsfleet.shared.cluster.compression import NOT_SUPPORTED, OFF
 from natsfleet.shared.cluster.routes.protocol import MalformedLineError
 from natsfleet.shared.config.options.leafnodes import RemoteOptions
 from natsfleet.shared.config.site_servers import replicate_template
 from natsfleet.shared.config.site_template import build_site_template
-from natsfleet.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
+from natsfleet.shared.engine.handover import Admission, RemoteServer
 from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
 from natsfleet.shared.engine.limits import payload_limit, subscription_limit
 from natsfleet.shared.identity.certificates import PeerCertificate
@@ -157,28 +157,6 @@ class LeafConnectHandler:
 
     def _encode_payload_limit(self, cid: int, limit_bytes: int) -> bytes:
         return encode_payload_limit(self.server, cluster=self.cluster(), client_id=cid, limit_bytes=limit_bytes)
-
-    def find_payload_limit(self, remote: RemoteOptions) -> int:
-        """Return the largest message that this server accepts from a hub."""
-        account = self.directory.accounts.get(remote.account or GLOBAL_ACCOUNT)
-        if account is None:
-            return self.directory.max_payload_bytes
-        return effective_limits(account, self.directory).max_payload_bytes
-
-    def extends(self, remote: RemoteOptions, hub: HubInfo) -> bool:
-        """Return whether to request extension of the hub's JetStream domain on a solicited connection."""
-        is_system = (remote.account or GLOBAL_ACCOUNT) == self.directory.system_account
-        return self.policy.extends_hub and is_system and not remote.hub and hub.domain == self.server.domain
-
-    def waits_for_streams(self, remote: RemoteOptions, hub: HubInfo) -> bool:
-        """Return whether a PUBACK needs this hub anyway, and can therefore wait for its streams too."""
-        return hub.is_natsfleet and self._keeps_sessions(remote, hub)
-
-    def _keeps_sessions(self, remote: RemoteOptions, hub: HubInfo) -> bool:
-        sessions = self.policy.mqtt_sessions
-        if sessions is None or remote.hub:
-            return False
-        return sessions.are_at_hub(remote.account or GLOBAL_ACCOUNT, hub_domain=hub.domain)
 
     def reload(self, policy: LeafPolicy) -> None:
         """Apply a new policy and disconnect leafnodes whose authorization changed."""
@@ -405,16 +383,16 @@ class LeafConnectHandler:
         blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)
         hub = LeafConnection(server_id=peer.server_id, permissions=permissions, blocked=blocked)
         self.shared_domain.hub_joined(peer.cid, hub)
-        if self._keeps_sessions(remote, info) and not account.is_system:
+        extensions = choose_extensions(remote, info, policy=self.policy, domain=self.server.domain)
+        if keeps_sessions(remote, info, policy=self.policy) and not account.is_system:
             self.session_hubs[peer.cid] = account.name
-        if self.extends(remote, info) and not info.is_natsfleet:
+        if extensions.extends_jetstream and not info.is_natsfleet:
             self._log.warn(
                 f"{peer.log_prefix} - JetStream not extended: the hub is not natsfleet. Use default_js_domain"
             )
         limits = effective_limits(account, self.directory)
         if info.payload_limit_bytes:
             self.payload_limits.add(peer.cid, announced_bytes=limits.max_payload_bytes)
-        peer_payload_max = info.payload_limit_bytes or info.max_payload_bytes
         return replace(
             self.initial_handover(peer.cid, websocket=peer.websocket),
             account=self._numbers.number(account.name),
@@ -425,20 +403,14 @@ class LeafConnectHandler:
             system=account.is_system,
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=LeafnodeInfo(
-                peer.cluster.encode(),
-                peer.isolated,
-                waits_for_streams=self.waits_for_streams(remote, info),
-                announces_streams=info.announces_streams,
-                peer_payload_max=peer_payload_max,
-                is_dialed_hub=peer.spoke,
-            ),
+            leaf=describe_dialed(peer, info, extensions),
             # A server that dials in can claim to be a hub, so only the one that this server has dialed is believed.
             remote=RemoteServer(
                 peer.remote_name,
                 info.traces,
                 metadata=peer.metadata.encode(),
                 verifies_stamps=peer.spoke and info.verifies_stamps,
+                returns_deliveries=extensions.returns_deliveries,
             ),
             publisher=VIA_LEAFNODE,
         )
@@ -504,7 +476,7 @@ class LeafConnectHandler:
             self.duplicates.on_replaced(duplicate.site, peer.site, self._logins.wall_ns() / 1e9)
         del self._pending[pending.cid]
         self.registry.add(peer)
-        self.sites.on_connected(peer, sends_status=connect.sends_status)
+        self.sites.on_connected(peer, sends_status=connect.extensions.sends_status)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
         leaf = self._connection(connect, authorized)
@@ -512,7 +484,7 @@ class LeafConnectHandler:
         if peer.cid in self.enrolled:
             self._engine.send_to_peer(peer.cid, encode_fixed_interest(peer.name))
         shares = self.policy.offers_jetstream and account.is_system and connect.domain == self.server.domain
-        if extends := shares and connect.extends_jetstream:
+        if extends := shares and connect.extensions.extends_jetstream:
             self._log.info(
                 f"{peer.log_prefix} - Extending JetStream domain {quote(connect.domain)} to {peer.remote_name}"
             )
@@ -549,9 +521,10 @@ class LeafConnectHandler:
         self, connect: LeafConnect, authorized: Authorized, peer: LeafPeer, leaf: LeafConnection
     ) -> Admission:
         account, limits, granted = authorized.account, authorized.limits, authorized.permissions
+        extensions = connect.extensions
         if (site := self.enrolled.get(peer.cid)) is not None and granted is not None:
             granted = build_announced_permissions(site.name, granted)
-        if connect.payload_limit_bytes:
+        if extensions.payload_limit_bytes:
             self.payload_limits.add(peer.cid, announced_bytes=limits.max_payload_bytes)
         info = encode_connect_info(
             self.server,
@@ -559,10 +532,10 @@ class LeafConnectHandler:
             client_id=peer.cid,
             account=account.name,
             is_system=account.is_system,
-            time_ns=WALL_CLOCK.readings_ns()[0] if connect.sends_status else 0,
+            time_ns=WALL_CLOCK.readings_ns()[0] if extensions.sends_status else 0,
             permissions=granted,
-            takes_status=connect.sends_status,
-            payload_limit_bytes=limits.max_payload_bytes if connect.payload_limit_bytes else 0,
+            takes_status=extensions.sends_status,
+            payload_limit_bytes=limits.max_payload_bytes if extensions.payload_limit_bytes else 0,
             site_template=None if site is None else _build_template(self.policy, site),
         )
         return replace(
@@ -578,15 +551,11 @@ class LeafConnectHandler:
             system=account.is_system,
             auth_timeout_ns=None,
             kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=LeafnodeInfo(
-                connect.cluster.encode(),
-                peer.isolated,
-                b"" if site is None else site.name.encode(),
-                waits_for_streams=connect.waits_for_streams and site is None and not peer.spoke,
-                announces_streams=connect.announces_streams,
-                peer_payload_max=connect.payload_limit_bytes,
-            ),
+            leaf=describe_accepted(peer, extensions, site="" if site is None else site.name),
             remote=RemoteServer(
-                peer.remote_name, connect.traces, metadata=peer.metadata.with_authorization(authorized).encode()
+                peer.remote_name,
+                connect.traces,
+                metadata=peer.metadata.with_authorization(authorized).encode(),
+                returns_deliveries=extensions.returns_deliveries,
             ),
         )

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from natsfleet.router.leafnodes.extensions import LeafExtensions
 from natsfleet.shared.cluster.routes.protocol import (
     TRACING_PROTOCOL,
     FieldReader,
@@ -56,6 +57,8 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     is_natsfleet: bool = False
     verifies_stamps: bool = False
     announces_streams: bool = False
+    returns_deliveries: bool = False
+    confirms_interest: bool = False
     lame_duck: bool = False
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
@@ -85,15 +88,7 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     lang: str
     gateway: str
     traces: bool = False
-    extends_jetstream: bool = False
-    """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
-    sends_status: bool = False
-    takes_settings: bool = False
-    announces_streams: bool = False
-    waits_for_streams: bool = False
-    """The leafnode keeps its MQTT sessions at the hub, and asks which subjects the hub's streams store."""
-    payload_limit_bytes: int = 0
-    """The largest message that the leafnode accepts. Only natsfleet announces it."""
+    extensions: LeafExtensions = LeafExtensions()
     member: str = ""
     """The server's own name, if it belongs to a clustered site. `name` is then that of the site."""
 
@@ -143,6 +138,8 @@ def parse_hub_info(text: bytes) -> HubInfo:
         is_natsfleet=reader.string("go").startswith(PRODUCT),
         verifies_stamps=reader.boolean("verifies_stamps"),
         announces_streams=reader.boolean("announces_streams"),
+        returns_deliveries=reader.boolean("returns_deliveries"),
+        confirms_interest=reader.boolean("confirms_interest"),
         lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
         takes_status=reader.boolean("takes_status"),
@@ -169,11 +166,19 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         lang=reader.string("lang"),
         gateway=reader.string("gateway"),
         traces=reader.integer("protocol") >= TRACING_PROTOCOL,
+        extensions=_parse_extensions(reader),
+    )
+
+
+def _parse_extensions(reader: FieldReader) -> LeafExtensions:
+    return LeafExtensions(
         extends_jetstream=reader.boolean("extends_jetstream"),
         sends_status=reader.boolean("sends_status"),
         takes_settings=reader.boolean("takes_settings"),
         announces_streams=reader.boolean("announces_streams"),
         waits_for_streams=reader.boolean("waits_for_streams"),
+        returns_deliveries=reader.boolean("returns_deliveries"),
+        confirms_interest=reader.boolean("confirms_interest"),
         payload_limit_bytes=_read_limit(reader, "payload_limit"),
     )
 
@@ -304,6 +309,8 @@ def _encode_info(server: LocalServerInfo, *, cluster: str, client_id: int, value
             "info_on_connect": True,
             "verifies_stamps": True,
             "announces_streams": True,
+            "returns_deliveries": True,
+            "confirms_interest": True,
             # An empty list is encoded. Without the field, older nats-servers report that they have dialed the wrong port.
             "leafnode_urls": list(server.urls),
         },
@@ -321,12 +328,7 @@ def encode_connect(
     remote_account: str,
     compress_mode: str,
     credentials: ConnectCredentials,
-    extends_jetstream: bool = False,
-    sends_status: bool = False,
-    takes_settings: bool = False,
-    announces_streams: bool = False,
-    waits_for_streams: bool = False,
-    payload_limit_bytes: int = 0,
+    extensions: LeafExtensions,
 ) -> bytes:
     """Encode the CONNECT sent to a hub."""
     return render(
@@ -347,12 +349,14 @@ def encode_connect(
             "headers": headers,
             "jetstream": server.jetstream,
             "deny_pub": tuple(deny_publish),
-            "extends_jetstream": extends_jetstream or None,
-            "sends_status": sends_status or None,
-            "takes_settings": takes_settings or None,
-            "announces_streams": announces_streams or None,
-            "waits_for_streams": waits_for_streams or None,
-            "payload_limit": payload_limit_bytes or None,
+            "extends_jetstream": extensions.extends_jetstream or None,
+            "sends_status": extensions.sends_status or None,
+            "takes_settings": extensions.takes_settings or None,
+            "announces_streams": extensions.announces_streams or None,
+            "waits_for_streams": extensions.waits_for_streams or None,
+            "returns_deliveries": extensions.returns_deliveries or None,
+            "confirms_interest": extensions.confirms_interest or None,
+            "payload_limit": extensions.payload_limit_bytes or None,
             "isolate": isolate,
             "compress_mode": compress_mode,
             "remote_account": remote_account,

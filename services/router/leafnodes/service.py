@@ -18,6 +18,7 @@ from natsfleet.router.leafnodes.client_details import describe_leafnode, describ
 from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
 from natsfleet.router.leafnodes.connector import RemoteConnector, RemoteOutages
 from natsfleet.router.leafnodes.credentials import Secret, build_credentials
+from natsfleet.router.leafnodes.negotiation import choose_extensions
 from natsfleet.router.leafnodes.outbound_handshake import LeafEstablished, LeafFailed
 from natsfleet.router.leafnodes.policy import LeafPolicy
 from natsfleet.router.leafnodes.protocol import (
@@ -228,6 +229,13 @@ class LeafnodeService:
         self, remote: RemoteOptions, url: LeafUrl, hub: HubInfo, *, secret: Secret | None, compression: str
     ) -> bytes:
         """Encode the CONNECT for a hub. Raise ValueError for invalid credentials."""
+        extensions = choose_extensions(
+            remote,
+            hub,
+            policy=self.connect_handler.policy,
+            domain=self.connect_handler.server.domain,
+            takes_settings=url.user == SITE_USER and self.takes_settings(),
+        )
         return encode_connect(
             self.connect_handler.server,
             cluster=self.connect_handler.cluster(),
@@ -238,12 +246,7 @@ class LeafnodeService:
             remote_account=remote.account or GLOBAL_ACCOUNT,
             compress_mode=compression,
             credentials=build_credentials(url, secret, nonce=hub.nonce),
-            extends_jetstream=self.connect_handler.extends(remote, hub),
-            sends_status=hub.is_natsfleet and not remote.hub,
-            takes_settings=url.user == SITE_USER and self.takes_settings(),
-            announces_streams=hub.announces_streams,
-            waits_for_streams=self.connect_handler.waits_for_streams(remote, hub),
-            payload_limit_bytes=self.connect_handler.find_payload_limit(remote) if hub.is_natsfleet else 0,
+            extensions=extensions,
         )
 
     def adopt(

@@ -102,6 +102,8 @@ class RemoteServer(Struct, frozen=True):
     """For a leafnode, metadata in the format of a client's."""
     verifies_stamps: bool = False
     """It removes the stamps of its own untrusted input, and this server believes those that it sends."""
+    returns_deliveries: bool = False
+    """It marks the copies of a delivery with their shares, and reports those that reach nobody."""
 
 
 class LeafnodeInfo(Struct, frozen=True):
@@ -121,6 +123,8 @@ class LeafnodeInfo(Struct, frozen=True):
     """The largest message that the remote server accepts, or 0 if it has not said so."""
     is_dialed_hub: bool = False
     """This server has dialed the remote one as its hub. A server that dials in can only claim to be one."""
+    confirms_interest: bool = False
+    """The hub confirms on request that it has sent all the interest that it and its peers have."""
 
 
 class OriginSupport(Struct, frozen=True):

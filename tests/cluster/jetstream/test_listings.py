@@ -1,7 +1,10 @@
 """The first messages of a watcher have each key once, however many of them are overwritten before their delivery."""
 
+import json
+
 import pytest
 
+from tests.kit.eventually import pace
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.simulator.scenarios import simulated, simulated_cluster
@@ -73,3 +76,40 @@ async def test_listing_has_the_keys_that_were_overwritten_before_a_restart():
         await cluster.stop("n1")
         await cluster.start("n1").wait_ready()
         assert await list_keys(js, len(keys)) == keys
+
+
+@pytest.mark.parametrize("storage", ["file", "memory"])
+@simulated
+async def test_watcher_of_values_has_the_keys_whose_old_records_are_freed(storage):
+    keys = list(range(20))
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("S", max_msgs_per_subject=1, storage=storage)
+        for key in keys:
+            await write(js, [key], bytes(900_000))
+        await js.create_consumer("S", "C", **LISTING | {"headers_only": False})
+        await write(js, [len(keys)])
+        await write(js, keys[:-1])
+        await js.api("STREAM.INFO.S")
+        assert await list_keys(js, len(keys)) == keys
+
+
+@simulated
+async def test_new_leader_lists_a_key_that_was_being_overwritten_when_the_watcher_started():
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("S", max_msgs_per_subject=1, num_replicas=3)
+        await js.wait_for_stream_interest("S.0")
+        for key in (0, 1):
+            await write(js, [key])
+        leader = (await js.api("STREAM.INFO.S"))["cluster"]["leader"]
+        request = json.dumps({"stream_name": "S", "config": {"name": "C", "inactive_threshold": 10**11, **LISTING}})
+        async with cluster.client(leader) as watcher:
+            with cluster.isolate(leader):
+                for subject in ("S.2", "S.1", "S.0"):
+                    await watcher.send(subject, b"new")
+                await watcher.send("$JS.API.CONSUMER.CREATE.S.C", request.encode())
+                await pace(0.2, why="the leader has the request, and cannot commit")
+            responses = [(await watcher.client.expect_message()).json() for _ in range(4)]
+        (count,) = [each["num_pending"] for each in responses if "num_pending" in each]
+        await js.api("STREAM.LEADER.STEPDOWN.S")
+        await pace(3, why="another node takes over")
+        assert {0, 1} <= set(await list_keys(js, count))

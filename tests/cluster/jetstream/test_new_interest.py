@@ -61,3 +61,23 @@ async def test_missing_consumer_has_no_responders_at_once_and_a_silent_peer_dela
         with cluster.cut("n2", "n1"):
             assert 0.4 < await measure_refusal() < 0.6
             assert await measure_refusal() < 0.05
+
+
+@simulated
+async def test_request_of_another_client_waits_and_requests_to_nobody_are_not_all_delayed():
+    async with simulated_cluster() as cluster, cluster.client("n1") as service, cluster.client("n2") as js:
+        await cluster.wait_for_all_peers()
+        with cluster.cut("n1", "n2"):
+            await service.client.subscribe("new", sid="new")
+            await js.send("new", b"request")
+            await pace(0.2, why="the interest is late")
+        assert (await service.client.expect_message()).payload == b"request"
+
+        await pace(0.1, why="the previous check no longer counts")
+        with cluster.cut("n1", "n2"):
+            await js.send("nobody")
+            await pace(0.2, why="the check is slow")
+        assert b"503" in (await js.client.expect_message()).header
+        await pace(0.1, why="the previous check no longer counts")
+        with cluster.cut("n1", "n2"), trio.fail_after(0.05):
+            assert b"503" in (await js.request("nobody")).header

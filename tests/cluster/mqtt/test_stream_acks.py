@@ -7,9 +7,10 @@ import signal
 import pytest
 import trio
 
-from tests.cluster.mqtt.test_topologies import leaf_and_hub, node, wait_until_linked
+from tests.cluster.mqtt.test_topologies import ONE_STORE, leaf_and_hub, node, wait_until_linked
 from tests.kit.clusters import connected_client
-from tests.kit.jetstream import jetstream_client
+from tests.kit.eventually import pace
+from tests.kit.jetstream import header_block, jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.jetstream_superclusters import Supercluster
 from tests.kit.mqtt import mqtt_block, mqtt_config, unique
@@ -301,6 +302,7 @@ async def test_publisher_waits_for_a_stream_in_another_cluster(fleet):
                 codes = [await publish_once(device, f"{name}/a", payload, 1) for payload in (b"1", b"2", b"3")]
             assert codes == [0, 0, QUOTA_EXCEEDED]
             assert await read_stream(js, name) == [b"1", b"2"]
+            assert (await js.publish(f"{name}.a", b"4", "Nmqtt-Qos: 1"))["stream"] == name
 
 
 HUB = node("hub", domain="hub")
@@ -373,3 +375,63 @@ async def test_leafnode_with_sessions_of_its_own_does_not_depend_on_the_streams_
         device = await mqtt5(leaf)
         assert [await device.publish("S/a", payload, 1) for payload in "12"] == [0, 0]
         await js.wait_for_messages("S", 1)
+
+
+async def test_puback_waits_for_a_staged_stream(server):
+    name = unique()
+    async with jetstream_client(server) as js, raw_mqtt(server) as device:
+        await device.connect(unique())
+        await js.create_stream(name, metadata={"natsfleet.migrating": "backup"})
+        await device.send(device.publish_packet(f"{name}/a", b"m", qos=1, id=1))
+        await pace(0.2, why="a PUBACK would arrive")
+        await device.ping()
+        await js.api(f"STREAM.UPDATE.{name}", name=name, subjects=[f"{name}.>"])
+        await device.expect(ack(PUBACK, 1))
+        assert await read_stream(js, name) == [b"m"]
+
+
+async def check_nats_publisher(js, admin, subscriber):
+    """The stream has room for two messages, and none stores the last topic."""
+    name = unique()
+    await admin.create_stream_when_ready(name, subjects=[f"{name}.a"], max_msgs=2, discard="new")
+    await js.wait_for_stream_interest(f"{name}.a")
+    await subscriber.subscribe(f"{name}/+", 1)
+    sent = [("a", b"1"), ("a", b"2"), ("a", b"3"), ("b", b"4")]
+    headers = header_block("Nmqtt-Qos: 1")
+    replies = [await js.send(f"{name}.{last}", payload, headers=headers) for last, payload in sent]
+    responses = [await js.client.expect_message() for _ in replies]
+    acks = {response.subject: response.json() for response in responses}
+    assert [acks[reply]["stream"] for reply in replies] == ["$MQTT_msgs", "$MQTT_msgs", name, "$MQTT_msgs"]
+    assert acks[replies[2]]["error"]["description"] == "maximum messages exceeded"
+    assert await subscriber.payloads(3) == [b"1", b"2", b"4"]
+    assert await read_stream(admin, name) == [b"1", b"2"]
+
+
+async def test_nats_publisher_with_qos_gets_the_refusal_of_the_stream(server, mqtt5):
+    async with jetstream_client(server) as js:
+        await check_nats_publisher(js, js, await mqtt5(server))
+
+
+@pytest.mark.parametrize("topology", ["routers", "hub-domain"])
+async def test_nats_publisher_with_qos_gets_the_refusal_of_a_remote_stream(topology, tmp_path, mqtt5):
+    async with (
+        ONE_STORE[topology](tmp_path) as (near, far),
+        jetstream_client(near) as js,
+        jetstream_client(far) as admin,
+    ):
+        subscriber = await mqtt5(far)
+        await wait_until_linked(near, far)
+        await check_nats_publisher(js, admin, subscriber)
+
+
+async def test_nats_publisher_with_qos_can_send_more_than_may_wait(server, mqtt5):
+    name, count = unique(), 3000
+    await mqtt5(server)
+    async with jetstream_client(server) as js:
+        await js.create_stream(name)
+        await js.client.subscribe(f"acks.{name}", sid="acks")
+        headers = header_block("Nmqtt-Qos: 1")
+        line = f"HPUB {name}.a acks.{name} {len(headers)} {len(headers)}\r\n".encode()
+        await js.client.send((line + headers + b"\r\n") * count)
+        assert {(await js.client.expect_message()).json()["stream"] for _ in range(count)} == {"$MQTT_msgs"}
+        assert (await js.state(name))["messages"] == count

@@ -43,6 +43,8 @@ pub struct RemoteServer {
     pub metadata: Box<[u8]>,
     /// It removes the stamps of its own untrusted input, and this server believes those that it sends.
     pub verifies_stamps: bool,
+    /// It marks the copies of a delivery with their shares, and reports those that reach nobody.
+    pub returns_deliveries: bool,
 }
 
 /// The remote server of a leafnode connection.
@@ -63,6 +65,8 @@ pub struct LeafnodeInfo {
     pub peer_payload_max: u64,
     /// This server has dialed the remote one as its hub. A server that dials in can only claim to be one.
     pub is_dialed_hub: bool,
+    /// The hub confirms on request that it has sent all the interest that it and its peers have.
+    pub confirms_interest: bool,
 }
 
 /// The support of a route or gateway peer for leafnode origin clusters in protocol lines.

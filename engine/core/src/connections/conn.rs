@@ -133,6 +133,8 @@ pub struct Conn {
     /// Until this time, a stream that the client has asked to create may not have its interest yet.
     pub(crate) creating_until_ns: u64,
     pub(crate) check_times: CheckTimes,
+    /// The client has subscribed since its last PING.
+    pub(crate) has_new_subs: bool,
     /// Set on a client in lame duck mode.
     pub(crate) unanswered: Option<Box<Unanswered>>,
     /// It has no socket, and its subscriptions stand in for leaders. Each sid starts with the group's key.

@@ -47,6 +47,17 @@ impl Conn {
         self.kind.is_role_link() || self.admission.remote.as_ref().is_some_and(|remote| remote.verifies_stamps)
     }
 
+    /// Whether the peer marks and reads the shares of deliveries.
+    #[inline]
+    pub(crate) fn returns_deliveries(&self) -> bool {
+        self.kind == ConnKind::Sibling || self.admission.remote.as_ref().is_some_and(|remote| remote.returns_deliveries)
+    }
+
+    /// Whether the peer sends and answers checks for new interest, although it follows no claims.
+    pub(crate) fn confirms_interest(&self) -> bool {
+        self.kind == ConnKind::Sibling || (self.kind.is_leaf() && self.admission.leaf.confirms_interest)
+    }
+
     /// Whether the `Nats-Request-Info` in the messages of this leafnode connection is believed. A server in the system
     /// account is a part of the deployment, and names the requesters of other accounts there.
     #[inline]

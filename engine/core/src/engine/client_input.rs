@@ -149,7 +149,7 @@ impl Engine {
             Frame::Publish(publish) => self.publish(slot, &publish, buffer, now_ns),
             Frame::Subscribe { subject, queue, sid } => self.subscribe(slot, subject, queue, sid),
             Frame::Unsubscribe { sid, max } => self.unsubscribe(slot, sid, max),
-            Frame::Ping => self.conns.handle_ping(slot),
+            Frame::Ping => self.handle_client_ping(slot, now_ns),
             Frame::Pong => self.conns.handle_pong(slot, now_ns),
             Frame::Connect(json) => self.handle_connect(slot, json, now_ns),
             Frame::Info(json) if json.trim_ascii() == ASK_FOR_OUTCOMES => {

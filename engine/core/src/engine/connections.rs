@@ -46,10 +46,16 @@ impl Engine {
             }
             _ => {}
         }
+        if let Some(conn) = self.conns.get(slot).filter(|_| kind == ConnKind::Sibling) {
+            self.interest_checks.attach(slot, conn);
+        }
         slot
     }
 
     fn attach_leafnode(&mut self, slot: u32) {
+        if let Some(conn) = self.conns.get(slot) {
+            self.interest_checks.attach(slot, conn);
+        }
         self.leafnodes.attach(&mut self.conns, &self.accounts, &mut self.rng, slot);
         self.start_interest_job(Job::AdvertiseToLeafnode { slot, part: 0 });
         self.subscribe_to_site_replies(slot);
@@ -214,6 +220,7 @@ impl Engine {
         self.jetstream.detach(&mut self.conns, slot);
         self.router.detach(&mut self.conns, slot);
         self.suspend_claims_of(slot);
+        self.interest_checks.detach(slot);
         self.end_flushes_of(slot);
         let subs = self.conns.get(slot).map_or(0, |conn| conn.subs.len() as u32);
         self.end_subs(slot);

@@ -1,12 +1,11 @@
 //! Handles gateway interest updates, responses to requests from other clusters, and the replacement of a connection.
 
 use crate::connections::GatewayPhase;
+use crate::engine::remote_interest::RemoteInterest;
 use crate::engine::Engine;
 use crate::monitoring::InterestMode;
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
-use crate::protocol::server::Frame;
-use crate::protocol::ConnKind;
 use crate::role_link::control::ClaimControl;
 
 /// The ID of the flush after which a replaced connection closes. Other flushes count up from 1.
@@ -18,71 +17,38 @@ impl Engine {
         self.gateways.set_identity(info, reply_prefix)
     }
 
-    /// Handles `RS+`, `RS-`, `A+` or `A-` from a gateway.
-    pub(super) fn handle_gateway_interest(&mut self, slot: u32, kind: ConnKind, frame: Frame<'_>) {
-        match (kind, frame) {
-            (ConnKind::GatewayOut, Frame::Subscribe { origin, account, subject, queue }) => {
-                let origin = self.leafnodes.intern_origin(origin);
-                self.handle_gateway_sub(slot, origin, account, subject, queue);
-            }
-            (ConnKind::GatewayOut, Frame::Unsubscribe { origin, account, subject, queue }) => {
-                let origin = self.leafnodes.intern_origin(origin);
-                self.handle_gateway_unsub(slot, origin, account, subject, queue);
-            }
-            (ConnKind::GatewayOut, Frame::Account { account, interested }) => {
-                self.conns.handle_gateway_account_interest(&mut self.accounts, slot, account, !interested)
-            }
-            _ => {
-                let detail = "Gateway Error: received an interest update on an inbound connection";
-                self.close_now(slot, CloseReason::ProtocolViolation, None, detail);
-            }
-        }
-    }
-
-    pub(super) fn handle_gateway_sub(
-        &mut self,
-        slot: u32,
-        origin: Option<u32>,
-        account: &[u8],
-        subject: &[u8],
-        queue: Option<(&[u8], u32)>,
-    ) {
-        let Some(account_id) = self.accounts.id_of(account) else {
+    /// Handles `RS+` from a gateway.
+    pub(super) fn handle_gateway_sub(&mut self, slot: u32, interest: RemoteInterest<'_>, weight: u32) {
+        let Some(account_id) = self.accounts.id_of(interest.account) else {
             // Defer the interest until the account is registered.
-            self.handle_remote_sub(slot, origin, account, subject, queue);
+            self.handle_remote_sub(slot, interest, weight);
             return;
         };
         let Some(gateway) = self.conns.gateway_mut(slot) else { return };
         if gateway.mode(account_id) == InterestMode::InterestOnly {
-            self.handle_remote_sub(slot, origin, account, subject, queue);
+            self.handle_remote_sub(slot, interest, weight);
             return;
         }
-        let (mode, changed) = gateway.record_interest(account_id, subject, queue.is_some());
+        let (mode, changed) = gateway.record_interest(account_id, interest.subject, interest.queue.is_some());
         if changed {
             self.accounts.reset_match_cache(account_id);
         }
-        if queue.is_some() || mode == InterestMode::Transitioning {
-            self.handle_remote_sub(slot, origin, account, subject, queue);
+        if interest.queue.is_some() || mode == InterestMode::Transitioning {
+            self.handle_remote_sub(slot, interest, weight);
         }
     }
 
-    fn handle_gateway_unsub(
-        &mut self,
-        slot: u32,
-        origin: Option<u32>,
-        account: &[u8],
-        subject: &[u8],
-        queue: Option<&[u8]>,
-    ) {
-        self.handle_remote_unsub(slot, origin, account, subject, queue);
-        let Some(account_id) = self.accounts.id_of(account) else { return };
+    /// Handles `RS-` from a gateway.
+    pub(super) fn handle_gateway_unsub(&mut self, slot: u32, interest: RemoteInterest<'_>) {
+        self.handle_remote_unsub(slot, interest);
+        let Some(account_id) = self.accounts.id_of(interest.account) else { return };
         let Some(gateway) = self.conns.gateway_mut(slot) else { return };
-        if queue.is_some() || gateway.mode(account_id) == InterestMode::InterestOnly {
+        if interest.queue.is_some() || gateway.mode(account_id) == InterestMode::InterestOnly {
             return;
         }
-        if gateway.record_no_interest(account_id, subject) {
+        if gateway.record_no_interest(account_id, interest.subject) {
             if let Some(account) = self.accounts.get_mut(account_id) {
-                account.match_cache.invalidate(subject);
+                account.match_cache.invalidate(interest.subject);
             }
         }
     }

@@ -210,6 +210,8 @@ impl Engine {
                 engine.deliver_with_imports(&message, matched);
             });
         }
-        self.deliver_with_imports(&message, matched);
+        if self.deliver_with_imports(&message, matched) == 0 && !p.reply.is_empty() {
+            self.hold_leafnode_pull(&message);
+        }
     }
 }

@@ -36,6 +36,7 @@ mod publish;
 mod rate_limits;
 mod remote_interest;
 mod restricted_reads;
+mod returns;
 mod rights;
 mod role_restarts;
 mod server_input;
@@ -91,6 +92,7 @@ pub struct Engine {
     /// Connections whose paused input may continue.
     resumed: Vec<u64>,
     holds: Holds,
+    share: returns::RoutedShare,
     rates: rate_limits::RateLimits,
     mqtt: mqtt::Mqtt,
     batch: BatchPublisher,
@@ -138,6 +140,7 @@ impl Engine {
             streams_state: Default::default(),
             resumed: Vec::new(),
             holds: Holds::default(),
+            share: Default::default(),
             rates: Default::default(),
             mqtt: mqtt::Mqtt::default(),
             batch: BatchPublisher::default(),

@@ -6,10 +6,10 @@
 use crate::connections::CheckTimes;
 use crate::engine::Engine;
 use crate::protocol::client::Publish;
+use crate::subjects::reserved::api_request;
 use crate::subjects::subject::is_valid_literal;
 
 pub(super) const CREATE_PREFIX: &[u8] = b"$JS.API.STREAM.CREATE.";
-const UPDATE_PREFIX: &[u8] = b"$JS.API.STREAM.UPDATE.";
 /// A request without a receiver waits until this long after its client's last creation.
 const WAIT_NS: u64 = 100_000_000;
 const POLL_NS: u64 = 2_000_000;
@@ -26,18 +26,23 @@ impl AwaitedStreams {
     }
 }
 
+/// Whether a request creates or updates a stream, in any domain.
+#[inline]
+fn is_stream_change(subject: &[u8]) -> bool {
+    api_request(subject).is_some_and(|api| api.starts_with(b"STREAM.CREATE.") || api.starts_with(b"STREAM.UPDATE."))
+}
+
 impl Engine {
     /// Returns true if the client has been paused before this request.
     #[inline]
     pub(super) fn awaits_new_stream(&mut self, slot: u32, request: &Publish<'_>, now_ns: u64) -> bool {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
+        if is_stream_change(request.subject) {
+            conn.check_times = CheckTimes::after_change(now_ns);
+        }
         if request.subject.starts_with(CREATE_PREFIX) {
             conn.creating_until_ns = now_ns + WAIT_NS;
-            conn.check_times = CheckTimes::after_change(now_ns);
             return false;
-        }
-        if request.subject.starts_with(UPDATE_PREFIX) {
-            conn.check_times = CheckTimes::after_change(now_ns);
         }
         now_ns < conn.creating_until_ns && self.pause_without_receiver(slot, request.subject, now_ns)
     }
@@ -58,7 +63,9 @@ impl Engine {
         if !(is_unknown && found.services.is_empty() && found.awaited.is_empty()) {
             return false;
         }
-        self.conns.get_mut(slot).into_iter().for_each(|conn| conn.paused = true);
+        if let Some(conn) = self.conns.get_mut(slot) {
+            conn.paused = true;
+        }
         if self.awaited_streams.paused.is_empty() {
             self.awaited_streams.poll_ns = now_ns + POLL_NS;
         }

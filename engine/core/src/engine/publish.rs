@@ -15,9 +15,10 @@ use crate::protocol::forged_request_info::without_forged_info;
 use crate::protocol::publisher_header::may_have_stamp;
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
-use crate::routing::{Dispatcher, FanOut, Withheld};
+use crate::routing::{Dispatcher, Division, FanOut};
 use crate::subjects::mapping::Mapped;
 use crate::subjects::subject;
+use crate::subjects::sublist::MatchResult;
 use crate::transport::outbuf::BORROW_MIN;
 
 /// The frame buffer is shrunk to this capacity after a large message.
@@ -164,6 +165,7 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let options = conn.admission.options;
         let account_id = conn.admission.account;
+        let is_changing = conn.check_times.is_changing(now_ns);
         if !self.publishers.is_empty() {
             self.publishers.note(account_id, conn.admission.cid, p.subject, now_ns);
             self.publishers.note(account_id, conn.admission.cid, subject, now_ns);
@@ -185,10 +187,18 @@ impl Engine {
         }
         let matched = self.match_subject(account_id, subject);
         // The last-match fast path skips mappings and checks, so cache only unmapped, statically allowed subjects.
-        if cacheable && !invalid {
+        // It also skips the check for new interest.
+        if cacheable && !invalid && !(is_changing && self.has_no_receiver(account_id, matched)) {
             self.conns.cache_last_match(&self.accounts, slot, account_id, subject, matched);
         }
         self.deliver_to(slot, p, subject, matched, buffer, now_ns);
+    }
+
+    fn has_no_receiver(&self, account: u32, matched: u32) -> bool {
+        self.accounts
+            .get(account)
+            .and_then(|account| account.match_cache.get(matched))
+            .is_none_or(MatchResult::is_empty)
     }
 
     /// Delivers a publish and returns the number of receivers. `buffer` is empty unless `p` points into it.
@@ -202,6 +212,7 @@ impl Engine {
         now_ns: u64,
     ) -> u64 {
         let Some(conn) = self.conns.get(slot) else { return 0 };
+        let may_be_checked = !p.reply.is_empty() || conn.check_times.is_changing(now_ns);
         let mut scratch = std::mem::take(&mut self.scratch);
         let tail = match p.tail {
             Some(tail) => tail,
@@ -222,7 +233,7 @@ impl Engine {
         if has_services {
             delivered += self.apply_service_imports(&message, matched);
         }
-        if delivered == 0 && !p.reply.is_empty() && !self.hold_for_interest(slot, p, subject, now_ns) {
+        if delivered == 0 && may_be_checked && !self.hold_for_interest(slot, p, subject, has_services, now_ns) {
             self.send_no_responders(slot, p, subject, now_ns);
         }
         scratch.clear();
@@ -293,15 +304,18 @@ impl Engine {
         if is_claimed && claims.marks.is_none() && !router.is_jetstream_node() {
             return self.dispatch_claimed(local, message, match_id, requester);
         }
+        let division = self.share.left_for(local).map(|share| {
+            let is_response = self.services.responses.is_reply(message.account, message.subject);
+            Division { share, is_imported: is_response || !matched.services.is_empty() }
+        });
         let sent =
             Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line, &mut account.server_traffic)
                 .on_behalf_of(requester, reads.check.as_deref_mut(), claims.marks.as_ref())
+                .dividing(division)
                 .fan_out(local, message, matched, rng);
         let has_services = !matched.services.is_empty();
         self.count_fan_out(message, &sent);
-        if sent.withheld != Withheld::No {
-            self.return_withheld(local, match_id, &sent);
-        }
+        self.share.on_sent(message.account, &sent);
         (sent.receivers, has_services)
     }
 

@@ -16,6 +16,24 @@ use crate::subjects::permissions::Permissions;
 use crate::subjects::reserved::{is_router_queue, SubjectScope};
 use crate::subjects::subject;
 
+/// A subscription as another server names it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RemoteInterest<'a> {
+    /// The ID of the cluster of the leafnode that has it, if one does.
+    pub origin: Option<u32>,
+    /// Empty if the connection is bound to one account.
+    pub account: &'a [u8],
+    pub subject: &'a [u8],
+    pub queue: Option<&'a [u8]>,
+}
+
+impl<'a> RemoteInterest<'a> {
+    /// Returns the interest of a leafnode connection.
+    pub fn of_leafnode(subject: &'a [u8], queue: Option<&'a [u8]>) -> Self {
+        Self { origin: None, account: b"", subject, queue }
+    }
+}
+
 impl Engine {
     /// Applies all deferred interest in a newly registered account.
     pub(super) fn apply_deferred_interest(&mut self, account: &[u8]) {
@@ -31,23 +49,19 @@ impl Engine {
             let mut tokens = interest.split(|&b| b == b' ');
             let origin = tokens.next().and_then(|token| std::str::from_utf8(token).ok()?.parse().ok());
             let subject = tokens.next().unwrap_or(&[]);
-            let queue = tokens.next().map(|queue| (queue, weight));
+            let interest = RemoteInterest { origin, account, subject, queue: tokens.next() };
             if gateway {
-                self.handle_gateway_sub(slot, origin, account, subject, queue);
+                self.handle_gateway_sub(slot, interest, weight);
             } else {
-                self.handle_remote_sub(slot, origin, account, subject, queue);
+                self.handle_remote_sub(slot, interest, weight);
             }
         }
     }
 
-    pub(super) fn handle_remote_sub(
-        &mut self,
-        slot: u32,
-        origin: Option<u32>,
-        account: &[u8],
-        subject: &[u8],
-        queue: Option<(&[u8], u32)>,
-    ) {
+    /// `weight` is the number of members, and counts only for a queue group.
+    pub(super) fn handle_remote_sub(&mut self, slot: u32, interest: RemoteInterest<'_>, weight: u32) {
+        let RemoteInterest { origin, account, subject, queue: name } = interest;
+        let queue = name.map(|name| (name, weight));
         if !subject::is_valid_filter(subject) {
             self.conns.send_err(slot, errors::INVALID_SUBSCRIPTION.as_bytes());
             return;
@@ -59,7 +73,6 @@ impl Engine {
         }
         let scope =
             account_id.and_then(|n| self.accounts.get(n)).map_or(SubjectScope::Open, |a| a.subject_scope(subject));
-        let name = queue.map(|(name, _)| name);
         let is_stream = self
             .conns
             .get(slot)
@@ -188,14 +201,8 @@ impl Engine {
         self.close_now(slot, CloseReason::MaximumSubscriptionsExceeded, Some(text), text);
     }
 
-    pub(super) fn handle_remote_unsub(
-        &mut self,
-        slot: u32,
-        origin: Option<u32>,
-        account: &[u8],
-        subject: &[u8],
-        queue: Option<&[u8]>,
-    ) {
+    pub(super) fn handle_remote_unsub(&mut self, slot: u32, interest: RemoteInterest<'_>) {
+        let RemoteInterest { origin, account, subject, queue } = interest;
         let account_id = self.conns.account_of(&self.accounts, slot, account);
         let Some(account_id) = account_id.filter(|_| !self.conns.defers_interest(slot)) else {
             if let Some(conn) = self.conns.get_mut(slot) {

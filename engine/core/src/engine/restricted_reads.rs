@@ -77,6 +77,7 @@ impl Engine {
             // The router of the stream's leader reports a delivery without receivers anyway.
             let is_lost = receivers == 0 && message.from_kind != ConnKind::JetStream;
             if is_lost && self.reads.was_revoked(account, message.subject, now_ns) {
+                self.share.settle();
                 let (subject, payload) = (delivery.reply.to_vec(), WITHHELD.to_vec());
                 self.reads.deferred.push(Deferred::Publish { account: origin, subject, payload, now_ns });
             }

@@ -2,6 +2,8 @@
 
 use crate::engine::client_input::FeedResult;
 use crate::engine::rate_limits::is_exempt;
+use crate::engine::remote_interest::RemoteInterest;
+use crate::engine::returns::RoutedShare;
 use crate::engine::role_restarts::STREAMS_CONTROL;
 use crate::engine::stamps::has_unverified_stamp;
 use crate::engine::tracing::may_be_traced;
@@ -11,6 +13,7 @@ use crate::protocol::claim::may_have_marks;
 use crate::protocol::client::{Limits, ParseError};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::{next_frame, Dialect, Frame, Parsed, RoutedMessage};
+use crate::protocol::share::Share;
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::control::ClaimControl;
 use crate::role_link::supercluster::is_served_at_origin;
@@ -111,6 +114,11 @@ impl Engine {
                     .into_iter()
                     .for_each(|control| self.handle_claim_control(slot, control, now_ns))
             }
+            Frame::Control(line) if ClaimControl::parse(line).is_some() && conn.confirms_interest() => {
+                if let Some(control) = ClaimControl::parse(line) {
+                    self.handle_check_control(slot, control, now_ns);
+                }
+            }
             Frame::Control(line) if !kind.is_role_link() => {
                 self.handle_parse_error(slot, ParseError::UnknownOperation, line)
             }
@@ -135,10 +143,14 @@ impl Engine {
                     now_ns,
                 );
             }
-            frame @ (Frame::Subscribe { .. } | Frame::Unsubscribe { .. } | Frame::Account { .. })
-                if kind.is_gateway() =>
+            Frame::Subscribe { .. } | Frame::Unsubscribe { .. } | Frame::Account { .. }
+                if kind == ConnKind::GatewayIn =>
             {
-                self.handle_gateway_interest(slot, kind, frame);
+                let detail = "Gateway Error: received an interest update on an inbound connection";
+                self.close_now(slot, CloseReason::ProtocolViolation, None, detail);
+            }
+            Frame::Account { account, interested } if kind == ConnKind::GatewayOut => {
+                self.conns.handle_gateway_account_interest(&mut self.accounts, slot, account, !interested);
                 self.charge_fanout(slot);
             }
             Frame::Subscribe { subject, queue, .. } if conn.is_enrolled_site() => {
@@ -151,12 +163,23 @@ impl Engine {
             }
             Frame::Subscribe { origin, account, subject, queue } => {
                 let origin = self.leafnodes.intern_origin(origin);
-                self.handle_remote_sub(slot, origin, account, subject, queue);
+                let (queue, weight) = queue.unzip();
+                let interest = RemoteInterest { origin, account, subject, queue };
+                if kind.is_gateway() {
+                    self.handle_gateway_sub(slot, interest, weight.unwrap_or(1));
+                } else {
+                    self.handle_remote_sub(slot, interest, weight.unwrap_or(1));
+                }
                 self.charge_fanout(slot);
             }
             Frame::Unsubscribe { origin, account, subject, queue } => {
                 let origin = self.leafnodes.intern_origin(origin);
-                self.handle_remote_unsub(slot, origin, account, subject, queue);
+                let interest = RemoteInterest { origin, account, subject, queue };
+                if kind.is_gateway() {
+                    self.handle_gateway_unsub(slot, interest);
+                } else {
+                    self.handle_remote_unsub(slot, interest);
+                }
                 self.charge_fanout(slot);
             }
             Frame::Ping => {
@@ -193,13 +216,19 @@ impl Engine {
     #[inline(always)]
     fn publish_from_server(&mut self, slot: u32, message: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get(slot) else { return };
-        match conn.kind {
+        let from = conn.kind;
+        let marked = Share::take_from(message.queues);
+        let unmarked = marked.as_ref().map(|(_, queues)| RoutedMessage { queues, ..*message });
+        let message = unmarked.as_ref().unwrap_or(message);
+        self.share = RoutedShare::arriving(conn, marked.as_ref().map(|(share, _)| *share));
+        match from {
             _ if conn.is_enrolled_site() => self.publish_from_site(slot, message, buffer, now_ns),
             _ if may_be_traced(conn, message) => self.publish_traced_from_server(slot, message, buffer, now_ns),
             kind if kind.is_leaf() => self.publish_from_leafnode(slot, message, buffer, now_ns),
             ConnKind::JetStream => self.publish_stream_output(slot, message, buffer, now_ns),
             _ => drop(self.publish_routed(slot, message, buffer, now_ns)),
         }
+        self.end_routing(from, message);
         if self.conns.has_blocked_deliveries() {
             self.hold_destination(slot, message, now_ns);
         }

@@ -14,6 +14,7 @@
 use crate::cluster::LOOP_PREFIX;
 use crate::connections::Conn;
 use crate::engine::mqtt::with_copy_headers;
+use crate::engine::remote_interest::RemoteInterest;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
 use crate::protocol::claim::LinkedStream;
@@ -42,7 +43,7 @@ impl Engine {
     pub(super) fn subscribe_to_site_replies(&mut self, slot: u32) {
         if let Some(conn) = self.conns.get(slot).filter(|conn| conn.is_enrolled_site()) {
             let replies = conn.site_name().add_prefix(SiteSpace::Reply, b">");
-            self.handle_remote_sub(slot, None, b"", &replies, None);
+            self.handle_remote_sub(slot, RemoteInterest::of_leafnode(&replies, None), 1);
         }
     }
 
@@ -88,8 +89,8 @@ impl Engine {
             match total {
                 // The previous subject may have exceeded the subscription limit.
                 _ if self.conns.get(slot).is_none_or(|conn| conn.closing.is_some()) => return,
-                0 => self.handle_remote_unsub(slot, None, b"", &narrowed, queue),
-                _ => self.handle_remote_sub(slot, None, b"", &narrowed, queue.map(|name| (name, total))),
+                0 => self.handle_remote_unsub(slot, RemoteInterest::of_leafnode(&narrowed, queue)),
+                _ => self.handle_remote_sub(slot, RemoteInterest::of_leafnode(&narrowed, queue), total),
             }
         }
     }

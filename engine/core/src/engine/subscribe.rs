@@ -60,6 +60,7 @@ impl Engine {
         let Some(account) = accounts.get_mut(account_id) else { return };
         let filtered = conn.admission.permissions.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
         conn.filters_deliveries |= filtered;
+        conn.has_new_subs = true;
         let created_ns = conn.last_in_ns;
         let id = subs.insert(conn, account, subject, |position| Sub {
             conn: slot,

@@ -26,6 +26,8 @@ pub(crate) enum Sid {
     Responses,
     /// Responses of JetStream to the sessions of an account.
     Store,
+    /// Responses of the user's streams to the messages that NATS clients publish with a QoS.
+    Publishers,
     /// Messages for the control plane, with its tag.
     Control(u64),
 }
@@ -38,6 +40,7 @@ impl Sid {
             Self::Consumer(number) => ('c', number),
             Self::Responses => ('r', 0),
             Self::Store => ('j', 0),
+            Self::Publishers => ('n', 0),
             Self::Control(tag) => return tag.to_string().into_bytes(),
         };
         format!("{kind}{number}").into_bytes()
@@ -53,6 +56,7 @@ impl Sid {
             b'c' => Self::Consumer(number),
             b'r' => Self::Responses,
             b'j' => Self::Store,
+            b'n' => Self::Publishers,
             _ => Self::Control(parse_number(sid).unwrap_or(0)),
         }
     }

@@ -5,6 +5,7 @@
 //! that do not know it ignore it.
 
 use crate::collections::hash::siphash;
+use crate::protocol::share::Share;
 
 /// How long a hold lasts unless it is renewed.
 pub const HOLD_LEASE_NS: u64 = 3_000_000_000;
@@ -65,15 +66,15 @@ pub enum HoldMessage {
         /// The delivery's stream sequence.
         seq: u64,
     },
-    /// The delivery reached nobody, because the client of an imported pull request is away or its only subscriber may not
-    /// receive it. The consumer takes it back, and holds the destination for a moment.
+    /// The delivery reached nobody, because the client of an imported pull request is away. The consumer takes it
+    /// back, and holds the destination for a moment.
     Return {
         /// The subject under which the delivery reached the router.
         destination: DestinationHash,
         /// The delivery's stream sequence.
         seq: u64,
     },
-    /// One of several servers has withheld the delivery. Once all have, that counts as its `Return`.
+    /// A copy of the delivery has reached nobody. Once the shares of such copies are the whole, that counts as a `Return`.
     Withheld {
         /// The subject under which the delivery reached the router.
         destination: DestinationHash,
@@ -81,8 +82,8 @@ pub enum HoldMessage {
         seq: u64,
         /// Distinguishes the deliveries of one message.
         consumer_seq: u64,
-        /// The number of servers with a subscriber, including the sender.
-        servers: u64,
+        /// The part of the delivery that the copy stands for.
+        share: Share,
     },
     /// The link is still blocked. A consumer that does not have the hold ignores this.
     Renew {
@@ -109,7 +110,7 @@ impl HoldMessage {
                 destination: DestinationHash(number()?),
                 seq: number()?,
                 consumer_seq: number()?,
-                servers: number()?,
+                share: Share(number()?),
             }),
             b"RENEW" => Some(Self::Renew { id: number()? }),
             b"RELEASE" => Some(Self::Release { id: number()? }),
@@ -122,8 +123,8 @@ impl HoldMessage {
         match self {
             Self::Hold { id, destination, seq } => format!("HOLD {id:x} {:x} {seq:x}", destination.0),
             Self::Return { destination, seq } => format!("RETURN {:x} {seq:x}", destination.0),
-            Self::Withheld { destination, seq, consumer_seq, servers } => {
-                format!("WITHHELD {:x} {seq:x} {consumer_seq:x} {servers:x}", destination.0)
+            Self::Withheld { destination, seq, consumer_seq, share } => {
+                format!("WITHHELD {:x} {seq:x} {consumer_seq:x} {:x}", destination.0, share.0)
             }
             Self::Renew { id } => format!("RENEW {id:x}"),
             Self::Release { id } => format!("RELEASE {id:x}"),
@@ -140,8 +141,12 @@ mod tests {
     fn messages_round_trip() {
         let hold = HoldMessage::Hold { id: u64::MAX, destination: DestinationHash::of(b"inbox"), seq: 26 };
         let returned = HoldMessage::Return { destination: DestinationHash::of(b"inbox"), seq: 26 };
-        let withheld =
-            HoldMessage::Withheld { destination: DestinationHash::of(b"inbox"), seq: 26, consumer_seq: 3, servers: 2 };
+        let withheld = HoldMessage::Withheld {
+            destination: DestinationHash::of(b"inbox"),
+            seq: 26,
+            consumer_seq: 3,
+            share: Share(2),
+        };
         for message in [hold, returned, withheld, HoldMessage::Renew { id: 0 }, HoldMessage::Release { id: 171 }] {
             assert_eq!(HoldMessage::parse(&message.encode()), Some(message));
         }

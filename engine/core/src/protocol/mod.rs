@@ -18,6 +18,7 @@ pub mod qos2_id;
 pub(crate) mod quote;
 pub mod requester_header;
 pub mod server;
+pub mod share;
 pub(crate) mod site_headers;
 pub mod site_quota;
 mod strict_headers;

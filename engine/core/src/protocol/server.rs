@@ -70,7 +70,7 @@ pub enum Frame<'a> {
         /// True for `A+`.
         interested: bool,
     },
-    /// `CTL arguments` on a role link, or between routers that follow claims.
+    /// `CTL arguments` on a role link, or between routers that have agreed on it.
     Control(&'a [u8]),
     /// A frame with no effect on this connection, such as `+OK`.
     Ignored,
@@ -190,8 +190,7 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Par
         Verb::AccountSubscribe | Verb::AccountUnsubscribe if !is_gateway => Some(Frame::Ignored),
         Verb::AccountSubscribe => parse_account_interest(line, true),
         Verb::AccountUnsubscribe => parse_account_interest(line, false),
-        Verb::Control if dialect != Dialect::Leaf => Some(Frame::Control(line)),
-        Verb::Control => return Parsed::Error(ParseError::UnknownOperation),
+        Verb::Control => Some(Frame::Control(line)),
         Verb::Ignored => Some(Frame::Ignored),
     };
     frame.map_or(Parsed::Error(ParseError::Arguments), |frame| Parsed::Frame(frame, after))

@@ -102,7 +102,8 @@ impl<'a> Control<'a> {
     }
 }
 
-/// The `CTL` lines about claims. `Suspend`, `Flush` and `Done` also cross routes and gateways.
+/// The `CTL` lines about claims. `Suspend`, `Flush` and `Done` also cross routes and gateways, and `Check`
+/// and `Done` leafnode connections and the links between the routers of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClaimControl {
     /// The sender's claims of the group end, and its messages must wait for the next ones. Unless `id` is 0, the receiver
@@ -113,6 +114,9 @@ pub(crate) enum ClaimControl {
     /// To the router: confirm once what the group has republished has reached the routers that it is for. An earlier
     /// release reads this as `Flush`.
     FlushOutput { id: u64, group: GroupKey },
+    /// To a hub or another router of the node: confirm behind the interest that you have. Unless `hops` is 0, ask your
+    /// own peers first.
+    Check { id: u64, hops: u64 },
     /// To the router: the group's stream has been deleted.
     End { group: GroupKey },
     /// To the router: confirm when no message waits for a leader any more.
@@ -133,6 +137,7 @@ impl ClaimControl {
                 (id, None) => Self::Flush { id },
                 (id, Some(group)) => Self::FlushOutput { id, group: GroupKey(group) },
             },
+            b"CHECK" => Self::Check { id: number()?, hops: number()? },
             b"END" => Self::End { group: GroupKey(number()?) },
             b"AWAIT" => Self::AwaitForwarding { id: number()? },
             b"DONE" => Self::Done { id: number()? },
@@ -146,6 +151,7 @@ impl ClaimControl {
             Self::Suspend { id, group } => format!("CTL SUSPEND {id} {}\r\n", group.0),
             Self::Flush { id } => format!("CTL FLUSH {id}\r\n"),
             Self::FlushOutput { id, group } => format!("CTL FLUSH {id} {}\r\n", group.0),
+            Self::Check { id, hops } => format!("CTL CHECK {id} {hops}\r\n"),
             Self::End { group } => format!("CTL END {}\r\n", group.0),
             Self::AwaitForwarding { id } => format!("CTL AWAIT {id}\r\n"),
             Self::Done { id } => format!("CTL DONE {id}\r\n"),

@@ -11,7 +11,7 @@ mod restricted_reads;
 mod service_requests;
 
 pub(crate) use consumer_delivery::{ack_subject, ConsumerDelivery};
-pub(crate) use dispatcher::{CopyMarks, Dispatcher, FanOut, Withheld};
+pub(crate) use dispatcher::{CopyMarks, Dispatcher, Division, FanOut};
 pub(crate) use matcher::{add_peer, Matcher};
 pub(crate) use message_trace::MessageTrace;
 pub(crate) use publish_batch::BatchPublisher;

@@ -302,6 +302,9 @@ fn message_that_has_waited_too_long_gets_an_error_and_is_never_stored() {
     (0..ROUTERS).for_each(|at| assert_eq!(net.read(net.clients[at]).matches("10008").count(), 1, "{at}"));
     net.pass(7 * SECOND);
     net.publish(1, "#later");
+    // The router first checks that no peer has new interest.
+    net.settle();
+    net.pass(1);
     assert!(net.read(net.clients[1]).contains("NATS/1.0 503"));
     net.claim(2);
     net.settle();

@@ -151,12 +151,14 @@ impl Replica {
         now_ns: i64,
         effects: &mut Effects,
     ) {
+        // Followers note what a listing loses only from its command on, so nothing may be overwritten before that.
+        let dependency = if command.starts_listing() { Dependency::Overwrites } else { Dependency::Unconfirmed };
         // The first response tells a watcher how many keys there are, which a deposed leader does not know.
         let may_be_early = holds_lease
             && self.pending_commands.is_empty()
             && !self.is_in_memory()
             && raft.fault().is_none()
-            && self.awaited_index(raft, &Dependency::Unconfirmed).is_none();
+            && self.awaited_index(raft, &dependency).is_none();
         if may_be_early && self.stream.submit_early(&command, request_id, now_ns, effects) {
             return;
         }

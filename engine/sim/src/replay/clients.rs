@@ -418,7 +418,11 @@ impl Clients {
                 NotificationKind::Inactive if self.consumers.remove(&event.consumer).is_some() => {
                     self.command(json!({"delete_consumer": {"name": event.consumer}}));
                 }
-                _ => self.feeds.get_mut(&event.source).into_iter().for_each(|feed| feed.on_event(&event)),
+                _ => {
+                    if let Some(feed) = self.feeds.get_mut(&event.source) {
+                        feed.on_event(&event);
+                    }
+                }
             }
         }
         Ok(())

@@ -280,6 +280,8 @@ impl Consumers {
             consumer.note_removal(false);
             numbers.push(consumer.number);
         }
-        numbers.into_iter().for_each(|number| self.wake(number));
+        for number in numbers {
+            self.wake(number);
+        }
     }
 }

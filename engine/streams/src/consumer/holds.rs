@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use natsfleet_core::protocol::hold::{DestinationHash, HoldMessage, HOLD_LEASE_NS};
+use natsfleet_core::protocol::share::Share;
 
 use super::pull::NEVER;
 use super::{Consumer, RecentDeliveries};
@@ -29,21 +30,21 @@ pub(super) struct Holds {
     by_destination: BTreeSet<(DestinationHash, u64)>,
     /// No hold expires before this time.
     due_ns: i64,
-    /// How many servers have withheld a delivery, by its consumer sequence.
-    withheld: BTreeMap<u64, u64>,
+    /// How much of a delivery has reached nobody, by its consumer sequence.
+    withheld: BTreeMap<u64, Share>,
 }
 
 impl Holds {
-    /// Counts a server that has withheld a delivery, and returns whether it was the last of the `servers`.
-    fn count_withheld(&mut self, consumer_seq: u64, servers: u64) -> bool {
-        let count = self.withheld.remove(&consumer_seq).unwrap_or(0) + 1;
-        if count < servers {
-            self.withheld.insert(consumer_seq, count);
+    /// Counts a copy of a delivery that has reached nobody, and returns whether it was the last.
+    fn count_withheld(&mut self, consumer_seq: u64, share: Share) -> bool {
+        let sum = self.withheld.remove(&consumer_seq).unwrap_or(Share::NONE).plus(share);
+        if sum != Share::WHOLE {
+            self.withheld.insert(consumer_seq, sum);
         }
         if self.withheld.len() > WITHHELD_MAX {
             self.withheld.pop_first();
         }
-        count >= servers
+        sum == Share::WHOLE
     }
 
     /// Call when the consumer sequences start again.
@@ -110,8 +111,8 @@ impl Consumer {
                 self.leader.holds.insert(id, Hold { destination, until_ns });
             }
             HoldMessage::Return { destination, seq } => self.take_back(destination, seq, recent, now_ns),
-            HoldMessage::Withheld { destination, seq, consumer_seq, servers } => {
-                if !self.leader.holds.count_withheld(consumer_seq, servers) {
+            HoldMessage::Withheld { destination, seq, consumer_seq, share } => {
+                if !self.leader.holds.count_withheld(consumer_seq, share) {
                     return;
                 }
                 self.take_back(destination, seq, recent, now_ns);

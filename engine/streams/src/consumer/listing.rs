@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{AckPolicy, Consumer, ConsumerConfig, DeliverPolicy};
+use crate::api::Command;
 use crate::encoding::binary::{Reader, Writer};
 use crate::store::{BlockStorage, Message, Store, SubjectId};
 
@@ -18,6 +19,13 @@ pub(super) fn starts_with_listing(config: &ConsumerConfig) -> bool {
     config.flow_control
         && config.ack_policy == AckPolicy::None
         && config.deliver_policy == DeliverPolicy::LastPerSubject
+}
+
+impl Command {
+    /// Returns whether the command creates a consumer that starts with a listing.
+    pub fn starts_listing(&self) -> bool {
+        matches!(self, Self::CreateConsumer { config, .. } if starts_with_listing(config))
+    }
 }
 
 impl Consumer {
@@ -45,8 +53,7 @@ impl Consumer {
         self.leader.replaced.first_key_value().map(|(&seq, _)| seq).filter(|&seq| seq < next)
     }
 
-    /// Reads what is delivered for a replaced message. Once its record is freed, the key's last message stands in for
-    /// it, unless that would put a value under a revision that never had it.
+    /// Reads what is delivered for a replaced message. Once its record is freed, a later message of the key stands in.
     #[cold]
     pub(super) fn read_replaced<'s>(
         &self,
@@ -54,12 +61,14 @@ impl Consumer {
         subject: SubjectId,
         store: &'s mut Store<impl BlockStorage>,
     ) -> Option<Message<'s>> {
-        if !self.config.headers_only || store.removed_message(seq).is_some() {
+        if store.removed_message(seq).is_some() {
             return store.removed_message(seq);
         }
         // The ID may belong to another subject if the key has been removed since.
         let last = store.subject(subject).filter(|key| key.count > 0 && self.filter.matches(key.name()))?.last;
-        store.message(last).ok()?
+        // A watcher of values goes on with the key's oldest message, and must not see a newer value before that one.
+        let stand_in = if self.config.headers_only { last } else { store.first_of(subject)? };
+        store.message(stand_in).ok()?.filter(|message| self.filter.matches(message.subject))
     }
 
     pub(super) fn save_replaced(&self, out: &mut Writer<'_>) {

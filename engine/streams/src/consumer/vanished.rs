@@ -207,17 +207,25 @@ impl Consumers {
                 numbers.push(consumer.number);
             }
         });
-        numbers.into_iter().for_each(|number| self.wake(number));
+        for number in numbers {
+            self.wake(number);
+        }
     }
 
     /// Has all consumers, or the one with this name, deliver a stream that begins anew.
     pub(crate) fn start_over(&mut self, name: Option<&str>) {
-        self.iter_mut().filter(|consumer| name.is_none_or(|name| consumer.name == name)).for_each(Consumer::start_over);
+        for consumer in self.iter_mut() {
+            if name.is_none_or(|name| consumer.name == name) {
+                consumer.start_over();
+            }
+        }
         self.wake_all();
     }
 
     pub(crate) fn wake_all(&mut self) {
         let numbers: Vec<u32> = self.list.names().values().copied().collect();
-        numbers.into_iter().for_each(|number| self.wake(number));
+        for number in numbers {
+            self.wake(number);
+        }
     }
 }

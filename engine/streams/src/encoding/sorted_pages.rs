@@ -100,7 +100,9 @@ impl<T: Row<BYTES>, const BYTES: usize> SortedPages<T, BYTES> {
 
     pub(crate) fn save(&self, out: &mut Pieces) {
         out.open().extend_from_slice(&(self.count as u64).to_le_bytes());
-        self.pages.values().for_each(|page| out.share(page));
+        for page in self.pages.values() {
+            out.share(page);
+        }
     }
 
     /// Reads the rows that `save` has written.

@@ -46,7 +46,9 @@ impl<'a> Supplement<'a> {
         match self {
             Self::RemovedIds(records) => {
                 out.u8(REMOVED_IDS);
-                records.iter().for_each(|record| record.write(out.0));
+                for record in records {
+                    record.write(out.0);
+                }
             }
             Self::DueTimes(times) => {
                 out.u8(DUE_TIMES);
@@ -120,7 +122,9 @@ pub(crate) fn propose_supplements(saved: &[Vec<u8>], format: Format, out: &mut E
     if saved.iter().any(|bytes| Supplement::read(bytes).is_none()) {
         return refuse("their encoding is invalid");
     }
-    saved.iter().for_each(|bytes| PublisherRecord::Supplement(bytes).write(&mut out.propose));
+    for bytes in saved {
+        PublisherRecord::Supplement(bytes).write(&mut out.propose);
+    }
     Ok(())
 }
 
@@ -141,13 +145,17 @@ pub(super) fn apply(
             // The IDs of stored messages are smaller than those, so this bounds the ones that no storage limit counts.
             let bytes_max = contents.store().totals().bytes + (ID_PAGES_MAX * SUPPLEMENT_BYTES_MAX) as u64;
             if ingest.dedupe.checkpoint_bytes() as u64 <= bytes_max {
-                records.iter().for_each(|record| ingest.restore_id(record.id, record.seq, record.time_ns, ctx));
+                for record in records {
+                    ingest.restore_id(record.id, record.seq, record.time_ns, ctx);
+                }
             }
         }
         Supplement::DueTimes(times) => {
             contents.store().add_work(times.len() as u64 * MESSAGE_WORK);
             let (schedules, _) = contents.schedules_mut();
-            times.into_iter().for_each(|(due_ns, seq)| schedules.restore_due_time(seq, due_ns));
+            for (due_ns, seq) in times {
+                schedules.restore_due_time(seq, due_ns);
+            }
         }
     }
 }

@@ -638,7 +638,9 @@ impl<B: BlockStorage> Store<B> {
     /// Removes all messages, and starts again at sequence 1. Captures end, because they find blocks by their sequences.
     pub(crate) fn start_over(&mut self) {
         let captures: Vec<u64> = self.captures.iter().map(Capture::id).collect();
-        captures.into_iter().for_each(|id| self.end_capture(id, CaptureEnd::Gone));
+        for id in captures {
+            self.end_capture(id, CaptureEnd::Gone);
+        }
         self.clear();
         self.totals = Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() };
         (self.examined_until, self.checkpointed_seq) = (0, 0);

@@ -91,7 +91,9 @@ impl EndBatch {
     }
 
     fn apply(&self, sourcing: &mut Sourcing, contents: &Contents<impl BlockStorage>, format: Format) -> LoadResult {
-        self.sources.iter().for_each(|position| sourcing.resume(position.source, position.seq, format));
+        for position in &self.sources {
+            sourcing.resume(position.source, position.seq, format);
+        }
         let totals = contents.store().totals();
         LoadResult { last_seq: totals.last_seq, messages: totals.messages }
     }

@@ -29,6 +29,8 @@ pub enum Dependency {
     Unconfirmed,
     /// Those, acks that can remove a message, and any publish to this subject, or to all if there is none.
     Get(Option<String>),
+    /// Whatever can store a message, and so replace another.
+    Overwrites,
 }
 
 #[derive(Default, Deserialize)]
@@ -133,6 +135,11 @@ impl<B: BlockStorage> Stream<B> {
         let mut budget = 0..SEARCHED_MAX;
         let mut is_awaited = |(kind, body)| match (kind, dependency) {
             _ if budget.next().is_none() => true,
+            (RecordKind::Ack | RecordKind::Deliveries, Dependency::Overwrites) => false,
+            (RecordKind::Command, Dependency::Overwrites) => {
+                !matches!(CommandRecord::name(body), b"create_consumer" | b"delete_consumer")
+            }
+            (_, Dependency::Overwrites) => true,
             (RecordKind::Ack | RecordKind::Deliveries, Dependency::Consumers) => true,
             (RecordKind::Command, Dependency::Consumers) => CommandRecord::name(body) == b"delete_consumer",
             (RecordKind::Ack | RecordKind::Deliveries, Dependency::Get(_)) => {

@@ -100,10 +100,10 @@ class SiteLinks:
             node=self._leafnodes.server.server_name,
             connected_s=peer.started_ns / 1e9,
             contact_s=peer.started_ns / 1e9,
-            takes_settings=connect.takes_settings,
+            takes_settings=connect.extensions.takes_settings,
         )
         self._links[peer.cid] = _Link(peer, report)
-        self.show(peer.cid, ServerView(report, "unknown" if connect.takes_settings else "unable"))
+        self.show(peer.cid, ServerView(report, "unknown" if connect.extensions.takes_settings else "unable"))
         self._announce(peer.cid)
 
     def on_closing(self, cid: int, silent_s: float) -> None:

@@ -78,6 +78,7 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     """The peer applies stream backpressure and carries internal traffic (natsfleet only)."""
     follows_claims: bool = False
     verifies_stamps: bool = False
+    returns_deliveries: bool = False
     marks_leafnodes: bool = False
     """The peer exchanges the interest and the messages of leafnodes with an origin, as routes do (natsfleet only)."""
     meta_scope: str = ""
@@ -107,6 +108,7 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
         throttles=reader.boolean("throttles"),
         follows_claims=reader.boolean("claims"),
         verifies_stamps=reader.boolean("verifies_stamps"),
+        returns_deliveries=reader.boolean("returns_deliveries"),
         marks_leafnodes=reader.boolean("marks_leafnodes"),
         meta_scope=reader.string("meta_scope"),
         is_lame_duck=reader.boolean("ldm") and reader.boolean("claims"),
@@ -143,6 +145,7 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
             "throttles": True,
             "claims": True,
             "verifies_stamps": True,
+            "returns_deliveries": True,
             "marks_leafnodes": True,
         }
         | ({"meta_scope": local.meta_scope} if local.meta_scope else {})

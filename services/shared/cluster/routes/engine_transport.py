@@ -116,6 +116,7 @@ class EngineRouteTransport:
                 peer.info.traces,
                 peer.info.identifies_requesters,
                 verifies_stamps=peer.info.verifies_stamps,
+                returns_deliveries=peer.info.returns_deliveries,
             ),
             timeouts=self._timeouts,
             origin_support=OriginSupport(*peer.info.origins),

@@ -65,6 +65,7 @@ def build_info_fields(local: LocalServer, *, lame_duck: bool) -> dict[str, Any]:
         "throttles": True,
         "claims": True,
         "verifies_stamps": True,
+        "returns_deliveries": True,
         "keeps_streams": local.has_jetstream,
         "accepts_raft": local.accepts_raft,
         "import": permission_to_json(local.permissions.publish),

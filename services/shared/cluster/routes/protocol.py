@@ -65,6 +65,7 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
     - `throttles`: the peer applies stream backpressure to its publishers (natsfleet only).
     - `follows_claims`: the peer finds the leaders of streams by their claims (natsfleet only).
     - `verifies_stamps`: the peer lets no client or leafnode forge a `Natsfleet-Publisher` header (natsfleet only).
+    - `returns_deliveries`: the peer marks the shares of a delivery, and reports those that reach nobody (natsfleet only).
     - `accepts_raft`: the peer can pass a connection on to its JetStream role (natsfleet only).
     - `requests_raft`: this connection is to become such a Raft connection instead of a route.
     - `is_legacy_jetstream`: a protocol 1 jetstream_node, which joined the mesh as a separate server.
@@ -97,6 +98,7 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
     throttles: bool = False
     follows_claims: bool = False
     verifies_stamps: bool = False
+    returns_deliveries: bool = False
     accepts_raft: bool = False
     requests_raft: bool = False
     is_legacy_jetstream: bool = False
@@ -155,6 +157,7 @@ def parse_info(text: bytes) -> RouteInfo:
         throttles=reader.boolean("throttles"),
         follows_claims=reader.boolean("claims"),
         verifies_stamps=reader.boolean("verifies_stamps"),
+        returns_deliveries=reader.boolean("returns_deliveries"),
         accepts_raft=reader.boolean("accepts_raft"),
         requests_raft=reader.boolean("requests_raft"),
         is_legacy_jetstream=bool(reader.string("node_id")),

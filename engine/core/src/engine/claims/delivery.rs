@@ -84,6 +84,7 @@ impl Engine {
         marks.extend(skipped.map(|stream| Mark::Not(stream.group)));
         let decided = self.choose_leaders(message, match_id, requester, &marks);
         for &(mark, leader) in &decided {
+            self.share.settle();
             self.with_leaders_headers(message, requester, leader, |engine, message| {
                 engine.send_or_wait(message, mark, leader)
             });

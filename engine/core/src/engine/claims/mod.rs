@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released};
 use crate::connections::{Admission, Conn, Sub};
 use crate::engine::gateways::LAST_FLUSH_ID;
+use crate::engine::interest_checks::OWN_CHECK;
 use crate::engine::Engine;
 use crate::protocol::claim::{Claim, GroupKey, Receipt, API_CLAIM_SUBJECT};
 use crate::protocol::{ConnKind, Message};
@@ -44,6 +45,11 @@ impl ClaimState {
     #[inline]
     pub fn has_refusals(&self) -> bool {
         !self.refused.is_empty()
+    }
+
+    /// Whether the message that is being published is kept from the acking streams.
+    pub fn is_skipping_streams(&self) -> bool {
+        self.skips_acking_streams
     }
 
     /// Returns false if every stream that takes a message can get it now.
@@ -147,7 +153,7 @@ impl Engine {
             ClaimControl::Done { id: LAST_FLUSH_ID } => self.close_replaced_gateway(slot),
             ClaimControl::Done { id } => match Receipt::from_id(id) {
                 Some(receipt) => self.handle_receipt(kind, receipt, now_ns),
-                None => self.claims.flushes.confirm(id, slot).into_iter().for_each(|request| self.confirm(request)),
+                None => self.on_flush_confirmed(slot, id),
             },
             ClaimControl::Suspend { id, group } => {
                 let is_own = |sub: &u32| self.subs.get(*sub).is_some_and(|sub| sub.conn == slot);
@@ -163,12 +169,18 @@ impl Engine {
             ClaimControl::FlushOutput { id, group } if kind == ConnKind::JetStream => {
                 self.flush_output_of(group, FlushRequest { cid, id, flushes_routes: true })
             }
-            ClaimControl::FlushOutput { .. } => {}
+            ClaimControl::FlushOutput { .. } | ClaimControl::Check { .. } => {}
             ClaimControl::End { group } => self.end_group(group, now_ns),
             ClaimControl::AwaitForwarding { id } => {
                 self.claims.forwarding_request = Some(FlushRequest { cid, id, flushes_routes: false });
                 self.confirm_forwarding();
             }
+        }
+    }
+
+    pub(super) fn on_flush_confirmed(&mut self, slot: u32, id: u64) {
+        if let Some(request) = self.claims.flushes.confirm(id, slot) {
+            self.confirm(request);
         }
     }
 
@@ -211,7 +223,7 @@ impl Engine {
 
     /// Stops waiting for the confirmations of a connection that is closing.
     pub(super) fn end_flushes_of(&mut self, slot: u32) {
-        if self.conns.get(slot).is_some_and(|conn| conn.follows_claims()) {
+        if self.conns.get(slot).is_some_and(|conn| conn.follows_claims() || conn.confirms_interest()) {
             self.claims.flushes.on_closed(slot).into_iter().for_each(|request| self.confirm(request));
         }
     }
@@ -271,11 +283,10 @@ impl Engine {
         if !routes.is_empty() {
             let id = self.claims.flushes.start(FlushRequest { flushes_routes: false, ..request }, routes.clone());
             routes.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Flush { id }.encode()));
+        } else if request.cid == OWN_CHECK {
+            self.interest_checks.on_confirmed(request.id);
         } else if let Some(slot) = self.conns.slot_of(request.cid) {
-            match self.conns.get(slot).is_some_and(Conn::is_client) {
-                true => self.interest_checks.on_confirmed(request.id),
-                false => self.conns.send(slot, &ClaimControl::Done { id: request.id }.encode()),
-            }
+            self.conns.send(slot, &ClaimControl::Done { id: request.id }.encode());
         }
     }
 

@@ -14,7 +14,7 @@ impl Engine {
             self.claims.output_flushes.insert(group, request);
             return;
         }
-        self.flush_peers(request);
+        self.flush_with_links(request, &[], 0);
     }
 
     fn confirming_gateways(&self) -> impl Iterator<Item = u32> + '_ {
@@ -27,14 +27,20 @@ impl Engine {
             || self.routes.peers().iter().any(|&slot| self.has_followed_claims(slot))
     }
 
-    /// Flushes the gateways and then the routes.
-    pub(in crate::engine) fn flush_peers(&mut self, request: FlushRequest) {
-        let gateways: Vec<u32> = self.confirming_gateways().collect();
-        if gateways.is_empty() {
+    /// Sends a check with `hops` to the `links`. If the request flushes routes, flushes the gateways meanwhile and the
+    /// routes afterwards.
+    pub(in crate::engine) fn flush_with_links(&mut self, request: FlushRequest, links: &[u32], hops: u64) {
+        let gateways: Vec<u32> = self.confirming_gateways().filter(|_| request.flushes_routes).collect();
+        if gateways.is_empty() && links.is_empty() {
             return self.confirm(request);
         }
-        let id = self.claims.flushes.start(request, gateways.clone());
-        gateways.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Flush { id }.encode()));
+        let id = self.claims.flushes.start(request, [&gateways[..], links].concat());
+        for slot in gateways {
+            self.conns.send(slot, &ClaimControl::Flush { id }.encode());
+        }
+        for &slot in links {
+            self.conns.send(slot, &ClaimControl::Check { id, hops }.encode());
+        }
     }
 
     /// Continues the flushes that have waited. Their groups are suspended, so `tick_claims` keeps calling this.

@@ -40,16 +40,20 @@ impl Engine {
     /// Undoes `open_mqtt_store`, and ends the control plane's subscriptions with these `tags`. Others stay.
     pub fn close_mqtt_store(&mut self, account: u32, tags: &[u64]) {
         self.mqtt.stores.remove(&account);
-        let Some(&slot) = self.mqtt.store_slots.get(&account) else { return };
         for sid in tags.iter().copied().map(Sid::Control).chain([Sid::Store]) {
-            if let Some(sub) = self.conns.get(slot).and_then(|conn| conn.subs.get(&sid.encode()).copied()) {
-                self.remove_sub(sub);
-            }
+            self.unsubscribe_store(account, sid);
+        }
+    }
+
+    pub(super) fn unsubscribe_store(&mut self, account: u32, sid: Sid) {
+        let Some(&slot) = self.mqtt.store_slots.get(&account) else { return };
+        if let Some(sub) = self.conns.get(slot).and_then(|conn| conn.subs.get(&sid.encode()).copied()) {
+            self.remove_sub(sub);
         }
     }
 
     /// Returns the slot of the connection over which the router is a client of an account's streams.
-    fn open_store_connection(&mut self, account: u32) -> u32 {
+    pub(super) fn open_store_connection(&mut self, account: u32) -> u32 {
         *self.mqtt.store_slots.entry(account).or_insert_with(|| {
             let options =
                 ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };

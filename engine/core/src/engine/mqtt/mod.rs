@@ -9,6 +9,7 @@ mod control;
 mod groups;
 mod host;
 mod input;
+mod nats_publishers;
 mod publish;
 mod site_copies;
 mod user_streams;
@@ -22,6 +23,7 @@ use foldhash::fast::FixedState;
 use self::connect::Handshake;
 use self::groups::Groups;
 use self::host::SessionHost;
+use self::nats_publishers::NatsPublishers;
 pub(super) use self::site_copies::with_copy_headers;
 use crate::engine::Engine;
 use crate::monitoring::Event;
@@ -76,6 +78,7 @@ pub(super) struct Mqtt {
     /// An entry is stale unless it matches the session's `timer_ns`.
     timers: BinaryHeap<Reverse<(u64, u64)>>,
     groups: Groups,
+    nats_publishers: NatsPublishers,
     totals: MqttTotals,
     /// Reused for the subject of a publish.
     subject: Vec<u8>,
@@ -105,7 +108,8 @@ impl Engine {
         if !self.mqtt.runnable.is_empty() || !self.resumed.is_empty() || self.conns.has_mqtt_arrivals() {
             return Some(0);
         }
-        self.mqtt.timers.peek().map(|Reverse((due_ns, _))| *due_ns)
+        let session_ns = self.mqtt.timers.peek().map(|Reverse((due_ns, _))| *due_ns);
+        session_ns.into_iter().chain(self.mqtt.nats_publishers.next_due_ns()).min()
     }
 
     /// Passes the queued messages to their sessions, and advances the sessions that had input or whose timer is due.
@@ -116,6 +120,8 @@ impl Engine {
         for arrival in self.conns.take_mqtt_arrivals() {
             self.pass_to_session(&arrival, now_ns);
         }
+        self.sweep_nats_publishers(now_ns);
+        self.run_deferred();
         while let Some(&Reverse((due_ns, cid))) =
             self.mqtt.timers.peek().filter(|Reverse((due_ns, _))| *due_ns <= now_ns)
         {
@@ -147,6 +153,9 @@ impl Engine {
                 else {
                     return;
                 };
+                if arrival.sid == Sid::Publishers {
+                    return self.on_publisher_response(cid, token, arrival, now_ns);
+                }
                 // A client may publish to any subject of its own account, including this one.
                 if self.mqtt.sessions.get(&cid).is_some_and(|entry| entry.account == arrival.account) {
                     self.try_with_session(cid, now_ns, |session, host| session.on_response(host, token, arrival));

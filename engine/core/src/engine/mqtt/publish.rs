@@ -1,5 +1,6 @@
 //! Turns a PUBLISH, or a NATS message that asks for a QoS, into a stored and a live message.
 
+use super::nats_publishers::QosMessage;
 use super::Entry;
 use crate::connections::is_reserved_reply;
 use crate::engine::rights::{needs_rights_check, Headers, Verdict};
@@ -205,7 +206,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Publishes a NATS client's message as an MQTT client's with this QoS. The stream's PubAck goes to its reply subject.
+    /// Publishes a NATS client's message as an MQTT client's with this QoS. Its reply subject gets the PubAck of
+    /// `$MQTT_msgs`, or the refusal of one of the user's streams.
     #[cold]
     pub(in crate::engine) fn publish_with_qos(
         &mut self,
@@ -232,9 +234,9 @@ impl Engine {
             self.conns.send(slot, b"+OK\r\n");
         }
         if subject::has_no_empty_token(&subject) {
-            let copy = Parts { subject: &[MQTT_MESSAGES_PREFIX, &subject].concat(), headers: &stored, payload };
-            self.publish_parts(slot, copy, message.reply, now_ns);
-            self.publish_parts(slot, Parts { subject: &subject, headers: &live, payload }, b"", now_ns);
+            let stored = Parts { subject: &[MQTT_MESSAGES_PREFIX, &subject].concat(), headers: &stored, payload };
+            let live = Parts { subject: &subject, headers: &live, payload };
+            self.publish_qos_copies(slot, QosMessage { live, stored, reply: message.reply }, now_ns);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::subjects::reserved::{is_api, MQTT_MESSAGES_PREFIX};
 /// The search for a message's streams follows this many service imports.
 const SERVICE_IMPORTS_MAX: usize = 1024;
 /// The stream of another account has at least this long to answer. A hub without MQTT clients has no `js_api_timeout`.
-const RESPONSE_NS_MIN: u64 = 5_000_000_000;
+pub(super) const RESPONSE_NS_MIN: u64 = 5_000_000_000;
 
 impl Engine {
     /// Returns where streams store a message that the connection `slot` publishes in `account`.
@@ -147,7 +147,8 @@ impl Engine {
                 now_ns,
                 ..Message::empty(slot, to.account, &to.subject, ConnKind::Link)
             };
-            send(engine, &copy)
+            let reply_prefix = engine.gateways.reply_prefix_for(&engine.accounts, &engine.subs, &copy).to_vec();
+            send(engine, &Message { reply_prefix: &reply_prefix, ..copy })
         })
     }
 

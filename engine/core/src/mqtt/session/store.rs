@@ -21,7 +21,7 @@ const RETRY_UNRECEIVED_NS: u64 = 100_000_000;
 
 /// A response to a publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum PubAck {
+pub(crate) enum PubAck {
     Stored {
         is_duplicate: bool,
     },

@@ -1,6 +1,6 @@
 //! The copies of a client's message for the user's own streams, which answer before the client gets its acknowledgement.
 
-use crate::mqtt::session::host::{Branch, Destination, Host, Sent};
+use crate::mqtt::session::host::{Branch, Destination, Sent};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -22,7 +22,7 @@ struct StreamCopy {
 
 /// One copy for each destination of a message.
 #[derive(Debug, Default)]
-pub(super) struct StreamCopies(Vec<StreamCopy>);
+pub(crate) struct StreamCopies(Vec<StreamCopy>);
 
 impl StreamCopies {
     /// Adds the destinations in the accounts that have none yet. A mapping may choose another subject each time.
@@ -57,7 +57,7 @@ impl StreamCopies {
     }
 
     /// Calls `send` with the index of each unanswered copy. Returns whether one of them had a receiver.
-    pub fn send<H: Host>(
+    pub fn send<H>(
         &mut self,
         host: &mut H,
         needs_answer: bool,

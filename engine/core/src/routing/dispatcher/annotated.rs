@@ -64,6 +64,7 @@ impl Dispatcher<'_> {
         let queues = queues.map(|queue| -> &[u8] { queue }).chain(self.marks.and_then(|marks| marks.listed_for(conn)));
         let mut headers = message.parts().0.to_vec();
         if self.check.as_deref_mut().is_some_and(|check| !may_receive(check, peer.conn, conn)) {
+            self.outcome.is_withheld = true;
             return false;
         }
         if let Some(tracing) = self.tracing {

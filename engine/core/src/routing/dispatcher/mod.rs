@@ -6,9 +6,11 @@ mod marks;
 mod mqtt;
 mod remote;
 mod restricted;
+mod shares;
 mod sites;
 
 pub(crate) use self::marks::CopyMarks;
+pub(crate) use self::shares::Division;
 use crate::cluster::Leafnodes;
 use crate::collections::hash::Rng;
 use crate::collections::slab::Slab;
@@ -21,19 +23,21 @@ use crate::monitoring::{Direction, Event, EventQueue, RefusalCause, ServerTraffi
 use crate::protocol::claim::Mark;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::requester_header::without_requester;
+use crate::protocol::share::Share;
 use crate::protocol::{lists_queue, ConnKind, Message};
 use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::stream_input::{Record, API_READ, SOLE_API_READ};
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::consumer_delivery::ConsumerDelivery;
 use crate::routing::forwarding_rules::{
-    can_forward, is_hop_allowed, marks_for, queue_tier, reroutes, QueueTier, FALLBACK_TIERS, REROUTED, REROUTES_MAX,
+    can_forward, is_hop_allowed, is_permitted, marks_for, queue_tier, reroutes, QueueTier, FALLBACK_TIERS, REROUTED,
+    REROUTES_MAX,
 };
 use crate::routing::message_trace::MessageTrace;
 use crate::routing::ReadCheck;
 use crate::settings::Settings;
 use crate::subjects::reserved::is_delivery;
-use crate::subjects::sublist::{MatchResult, QueueGroup, RemoteMembers, Target};
+use crate::subjects::sublist::{MatchResult, PeerTarget, QueueGroup, RemoteMembers, Target};
 
 /// Delivers one message to the receivers in its match result.
 pub(crate) struct Dispatcher<'a> {
@@ -56,6 +60,8 @@ pub(crate) struct Dispatcher<'a> {
     marks: Option<&'a CopyMarks>,
     /// The counters of the message's account.
     server_traffic: &'a mut ServerTraffic,
+    /// A part of a delivery's share stays with this router.
+    keeps_share: bool,
     outcome: FanOut,
 }
 
@@ -93,6 +99,7 @@ impl<'a> Dispatcher<'a> {
             check: None,
             marks: None,
             server_traffic,
+            keeps_share: false,
             outcome: FanOut::default(),
         }
     }
@@ -135,26 +142,59 @@ impl<'a> Dispatcher<'a> {
                 QueueChoice::Peer(_) | QueueChoice::NoMember => {}
             }
         }
-        for (peer, at) in matched.peers.iter().zip(0..) {
-            let is_in_flight = || message.from_kind != ConnKind::Client && !self.marks.is_some_and(|m| m.awaits_swap);
-            let interested = peer.plain || (peer.draining && is_in_flight());
-            let plain =
-                interested && reroutes == 0 && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
-            if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
-                let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
-                let marks =
-                    if plain { 0 } else { self.conns.get(peer.conn).map_or(0, |conn| marks_for(message, conn)) };
-                let queues = queues.chain(std::iter::repeat_n(REROUTED, marks));
-                let prefix = matched.peer_prefix(peer);
-                let is_annotated = self.tracing.is_some() || self.marks.is_some() || self.check.is_some();
-                delivered += u64::from(match is_annotated {
-                    true => self.forward_annotated(message, prefix, peer, queues),
-                    false => self.forward(message, prefix, peer, queues),
-                });
-            }
+        if delivered > 0 {
+            self.outcome.share = self.outcome.share.map(|_| Share::NONE);
+        }
+        if !matched.peers.is_empty() {
+            delivered += self.forward_to_peers(message, matched, &remote_queues, reroutes);
         }
         self.output.flush_if_over_budget();
         FanOut { receivers: delivered, ..self.outcome }
+    }
+
+    /// Sends each interested server its copy, and returns how many have got one. `remote_queues` has the index of the peer
+    /// that was chosen for each queue group.
+    #[inline]
+    fn forward_to_peers(
+        &mut self,
+        message: &Message<'_>,
+        matched: &MatchResult,
+        remote_queues: &[(u32, &[u8])],
+        reroutes: usize,
+    ) -> u64 {
+        let copy_marks = self.marks;
+        let is_in_flight = || message.from_kind != ConnKind::Client && !copy_marks.is_some_and(|m| m.awaits_swap);
+        let is_plain = |peer: &PeerTarget| {
+            let interested = peer.plain || (peer.draining && is_in_flight());
+            interested && reroutes == 0 && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply())
+        };
+        let has_queue = |at: u32| remote_queues.iter().any(|(peer_index, _)| *peer_index == at);
+        let takers = self.count_takers(message, matched, |peer, at| is_plain(peer) || has_queue(at));
+        let mut forwarded = 0;
+        for (peer, at) in matched.peers.iter().zip(0..) {
+            let plain = is_plain(peer);
+            if !plain && !has_queue(at) {
+                continue;
+            }
+            let part = self.outcome.share.map(|share| share.divided_by(takers.saturating_sub(forwarded)));
+            let share_mark = self.mark_share(part, peer);
+            let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
+            let marks = if plain { 0 } else { self.conns.get(peer.conn).map_or(0, |conn| marks_for(message, conn)) };
+            let queues = queues.chain(std::iter::repeat_n(REROUTED, marks)).chain(share_mark.as_deref());
+            let prefix = matched.peer_prefix(peer);
+            let is_annotated = self.tracing.is_some() || self.marks.is_some() || self.check.is_some();
+            let is_forwarded = match is_annotated {
+                true => self.forward_annotated(message, prefix, peer, queues),
+                false => self.forward(message, prefix, peer, queues),
+            };
+            if is_forwarded {
+                forwarded += 1;
+                self.outcome.share = self.outcome.share.zip(part).map(|(share, part)| share.minus(part));
+            } else if self.conns.get(peer.conn).is_some_and(|conn| !is_permitted(conn, prefix)) {
+                self.outcome.is_withheld = true;
+            }
+        }
+        forwarded
     }
 
     /// Selects one member of a queue group. Members across the cluster are equally likely, except that a message from a
@@ -237,25 +277,20 @@ impl<'a> Dispatcher<'a> {
         }
         let Some((sub, exhausted)) = self.subs.for_delivery(target.sub) else { return false };
         if sub.filtered && is_denied(conn, sub, delivered_subject(matched, target, sub)) {
-            if !is_observer(&sub.subject) {
-                self.outcome.withheld = Withheld::FromReceiver;
-            }
+            self.outcome.is_withheld = true;
             return self.skip(message, matched, target, annotated::SUBSCRIPTION_DENIES);
         }
         let delivery = ConsumerDelivery::from_message(message);
         if let Some((delivery, check)) = delivery.as_ref().zip(self.check.as_deref_mut()) {
             if check.is_restricted && !conn.read_scope().allows(delivery.subject) {
                 check.denied_subs.push(target.sub);
-                // Any other subscription is revoked, which returns its deliveries.
-                if sub.subject.ends_with(b">") {
-                    self.outcome.withheld.add(&sub.subject);
-                }
+                self.outcome.is_withheld = true;
                 return false;
             }
         }
         let filters = sub.filtered || conn.filters_deliveries;
         if filters && delivery.as_ref().is_some_and(|delivery| is_denied(conn, sub, delivery.subject)) {
-            self.outcome.withheld.add(&sub.subject);
+            self.outcome.is_withheld = true;
             return false;
         }
         if sub.max != 0 && sub.delivered >= sub.max {
@@ -503,29 +538,16 @@ impl<'a> RemoteCandidates<'a> {
     }
 }
 
-/// From whom permissions have kept a message.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Withheld {
-    #[default]
-    No,
-    /// Only from subscriptions that are so wide that they may merely be observing.
-    FromObserver,
-    FromReceiver,
-}
-
-impl Withheld {
-    fn add(&mut self, filter: &[u8]) {
-        *self = (*self).max(if is_observer(filter) { Self::FromObserver } else { Self::FromReceiver });
-    }
-}
-
 /// The result of delivering one message.
 #[derive(Default)]
 pub(crate) struct FanOut {
     pub receivers: u64,
     /// The message went to a backlogged stream or role link.
     pub throttled: bool,
-    pub withheld: Withheld,
+    /// Permissions have kept it from a subscriber or a server.
+    pub is_withheld: bool,
+    /// Of a delivery, what neither a receiver nor another server has taken.
+    pub share: Option<Share>,
     pub out_msgs: u64,
     pub out_bytes: u64,
     pub routed_msgs: u64,

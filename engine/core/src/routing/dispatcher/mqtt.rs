@@ -32,7 +32,7 @@ impl Dispatcher<'_> {
                 return false
             }
             (Sid::Consumer(_), Some(delivery)) => (delivery.reply, delivery.subject),
-            (Sid::Responses | Sid::Store, None) => (&[][..], subject),
+            (Sid::Responses | Sid::Store | Sid::Publishers, None) => (&[][..], subject),
             _ => return false,
         };
         self.output.push_mqtt_arrival(Arrival {

@@ -68,10 +68,14 @@ fn delete(origin: &mut Harness, seq: u64) {
 fn mirror_converges_whether_or_not_the_journal_reaches_back() {
     for removed in [3, 450] {
         let (mut origin, mut copy) = (bucket(), mirror());
-        (1..=1000).for_each(|key| _ = origin.publish(&format!("a.{key}"), "x"));
+        for key in 1..=1000 {
+            _ = origin.publish(&format!("a.{key}"), "x");
+        }
         connect(&mut origin, &mut copy, "");
         carry(&mut origin, &mut copy);
-        (1..=removed).for_each(|number| delete(&mut origin, 2 * number));
+        for number in 1..=removed {
+            delete(&mut origin, 2 * number);
+        }
         connect(&mut origin, &mut copy, "");
         carry(&mut origin, &mut copy);
         assert_eq!((copy.stream.messages(), copy.seqs()), (1000 - removed, origin.seqs()));
