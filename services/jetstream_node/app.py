@@ -17,6 +17,7 @@ from natsfleet.shared.files.directory_lock import DirectoryLockedError
 from natsfleet.shared.linux.process import memory_bytes
 from natsfleet.shared.process.control import (
     AccountLookupDone,
+    CatchUp,
     ControlChannel,
     Failed,
     Finished,
@@ -53,6 +54,7 @@ async def run_standby(channel: ControlChannel, options: Options, problem: str) -
                     channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
                 case (
                     ReloadOutcome()
+                    | CatchUp()
                     | StreamsReady()
                     | ReloadRejections()
                     | SendToHub()

@@ -39,6 +39,7 @@ from natsfleet.shared.engine.operations import HearHub
 from natsfleet.shared.files.atomic_write import CorruptFileError
 from natsfleet.shared.process.control import (
     AccountLookupDone,
+    CatchUp,
     ControlChannel,
     Finished,
     LameDuck,
@@ -80,6 +81,8 @@ JOIN_TIMEOUT_S: Final = 5.0
 """How long the role waits for routes to the other nodes before it reports that it is ready."""
 DECLARATIONS_TIMEOUT_S: Final = 2.0
 """How long a single node waits for its declared streams before it reports that it is ready."""
+RELOAD_FLUSH_TIMEOUT_S: Final = 2.0
+"""How long a reload waits for the router to confirm the new subscriptions. The supervisor waits no longer either."""
 LAST_OUTPUT_TIMEOUT_S: Final = 1.0
 POLL_S: Final = 0.02
 
@@ -154,9 +157,8 @@ class JetStreamService:
                 nursery.start_soon(self._router.run, self._on_connected, name="router")
                 nursery.start_soon(self._start_up, nursery)
                 if self._channel is not None:
-                    await run_control(
-                        self._channel, partial(self._handle_command, self._channel), options=self._plan.options
-                    )
+                    handle_command = partial(self._handle_command, self._channel, nursery)
+                    await run_control(self._channel, handle_command, options=self._plan.options)
                     self._scope.cancel()
         self._core.resources.worker.stop()
         if self._core.nodes.local.is_leaving:
@@ -296,7 +298,7 @@ class JetStreamService:
 
     # Supervisor commands.
 
-    async def _handle_command(self, channel: ControlChannel, command: SupervisorCommand) -> None:
+    async def _handle_command(self, channel: ControlChannel, nursery: trio.Nursery, command: SupervisorCommand) -> None:
         match command:
             case Stop():
                 if self._core.settings.standalone:
@@ -313,12 +315,13 @@ class JetStreamService:
                 else:
                     self._change_accounts(command.options, command.changes)
                 self._loading.on_accounts_changed()
-                channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
+                nursery.start_soon(self._acknowledge_reload, channel, command.loaded_at_ns)
             case ReloadOutcome():
                 if self._resolver is not None:
                     self._resolver.on_reload_result(command)
             case (
                 StreamsReady()
+                | CatchUp()
                 | ReloadRejections()
                 | SendToHub()
                 | PrepareStop()
@@ -328,6 +331,12 @@ class JetStreamService:
                 return
             case _:
                 assert_never(command)
+
+    async def _acknowledge_reload(self, channel: ControlChannel, loaded_at_ns: int) -> None:
+        """Acknowledge once the router has the new accounts' subscriptions. Until then, they have "no responders"."""
+        with trio.move_on_after(RELOAD_FLUSH_TIMEOUT_S):
+            await self._core.interest.flush(next(iter(self._core.registry.accounts)))
+        channel.send(ReloadAck(loaded_at_ns=loaded_at_ns))
 
     def _reload(self, options: Options) -> None:
         """Apply reloaded log levels, accounts, tags and limits."""

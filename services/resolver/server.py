@@ -23,6 +23,7 @@ from natsfleet.shared.files.jwt_store import decode_jwt
 from natsfleet.shared.identity.nkeys import KeyKind, is_public
 from natsfleet.shared.process.control import (
     AccountLookupDone,
+    CatchUp,
     ControlChannel,
     Failed,
     Finished,
@@ -247,7 +248,7 @@ class Resolver:
                 self._activator.on_outcome(command)
             case LookupAccount():
                 self._nursery.start_soon(self._look_up, command.account)
-            case StreamsReady() | ReloadRejections() | SendToHub() | PrepareStop() | AccountLookupDone():
+            case StreamsReady() | ReloadRejections() | SendToHub() | PrepareStop() | CatchUp() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

@@ -31,6 +31,7 @@ from natsfleet.shared.cluster.advertised import AdvertisedCluster, configured_cl
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.process.control import (
     AccountLookupDone,
+    CatchUp,
     ControlChannel,
     Failed,
     Finished,
@@ -385,6 +386,8 @@ class Router:
                 self._send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
                 if self._template_file is not None and self._template_file.refused is not None:
                     self._on_template(self._template_file.refused)
+            case CatchUp():
+                self._nursery.start_soon(self._catch_up, command.loaded_at_ns)
             case ReloadOutcome():
                 self._system.monitoring.on_reload_outcome(command)
                 if self._template_file is not None:
@@ -404,6 +407,11 @@ class Router:
                 return  # handled by the resolver
             case _:
                 assert_never(command)
+
+    async def _catch_up(self, loaded_at_ns: int) -> None:
+        """Acknowledge once this router has the interest that a reload has added, such as that of the JetStream API."""
+        await self._roles.receive_from_first_router()
+        self._send(ReloadAck(loaded_at_ns=loaded_at_ns))
 
     async def reload(self, options: Options, *, loaded_ns: int) -> None:
         """Apply new options to every component, or log an error and change nothing if one rejects them."""

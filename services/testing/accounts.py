@@ -10,20 +10,13 @@ import itertools
 import secrets
 import threading
 from collections import deque
-from collections.abc import Iterable
 from contextlib import ExitStack
-from functools import partial
 from typing import Final
 
-from natsfleet.shared.client.client import connect
-from natsfleet.shared.client.errors import CommandError
-from natsfleet.shared.client.jetstream import JetStream, retry
-from natsfleet.shared.client.settings import ConnectionSettings
 from natsfleet.testing.connections import cut_connections
-from natsfleet.testing.errors import ServerError
-from natsfleet.testing.node import TIMEOUT_S, Node, start_nodes
+from natsfleet.testing.node import Node, start_nodes
 from natsfleet.testing.ports import HOST
-from natsfleet.testing.running import Running, run_blocking
+from natsfleet.testing.running import Running
 
 BATCH_SIZE: Final = 64
 
@@ -94,18 +87,7 @@ class SharedServer:
         batch = [Account(self._node, f"test{next(self._numbers)}") for _ in range(BATCH_SIZE)]
         declarations = "\n".join(_declare(account) for account in (*self._lent, *batch))
         self._node.reload(f"{self._config}\naccounts {{\n{declarations}\n}}")
-        run_blocking(partial(_wait_for_jetstream, batch))
         self._unused.extend(batch)
-
-
-async def _wait_for_jetstream(accounts: Iterable[Account]) -> None:
-    """JetStream starts to answer in a new account a moment after the reload has ended."""
-    for account in accounts:
-        try:
-            async with connect(ConnectionSettings(url=account.url)) as client:
-                await retry(JetStream(client, side="shared server").check_enabled, for_s=TIMEOUT_S)
-        except CommandError as error:
-            raise ServerError(f"the new account {account.name} is not usable: {error}") from None
 
 
 def _declare(account: Account) -> str:

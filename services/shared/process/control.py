@@ -81,6 +81,15 @@ class Reload(Struct, frozen=True, kw_only=True):
         return self.changes is not None
 
 
+class CatchUp(Struct, frozen=True, kw_only=True):
+    """Supervisor to a further router: all roles have applied a reload, so wait for what the first router has sent.
+
+    Acknowledged like `Reload`.
+    """
+
+    loaded_at_ns: int
+
+
 class ChangeAccounts(Struct, frozen=True, kw_only=True):
     """Supervisor to role: apply these account changes. Acknowledged like `Reload`."""
 
@@ -207,6 +216,7 @@ ToRole = (
     | PrepareStop
     | Reload
     | ChangeAccounts
+    | CatchUp
     | ReloadOutcome
     | StreamsReady
     | ReloadRejections

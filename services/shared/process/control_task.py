@@ -9,6 +9,7 @@ import trio
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.process.control import (
     AccountLookupDone,
+    CatchUp,
     ChangeAccounts,
     ChannelClosedError,
     ControlChannel,
@@ -29,6 +30,7 @@ SupervisorCommand = (
     | LameDuck
     | PrepareStop
     | Reload
+    | CatchUp
     | ReloadOutcome
     | StreamsReady
     | ReloadRejections

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from natsfleet.shared.config.options.node import Options
-from natsfleet.shared.process.control import OPENING_TIMEOUT_S, ApplyJwts, ChangeAccounts, Reload, ReloadRejections
+from natsfleet.shared.process.control import (
+    OPENING_TIMEOUT_S,
+    ApplyJwts,
+    CatchUp,
+    ChangeAccounts,
+    Reload,
+    ReloadRejections,
+)
 from natsfleet.shared.telemetry.boundary import append_to_report_file, describe_error
 from natsfleet.shared.telemetry.log import Level
 from natsfleet.supervisor.lifecycle.role_process import RoleProcess
@@ -37,6 +45,9 @@ class PendingReload(Struct, kw_only=True):
 
     A reload is only logged and acknowledged once it is in effect. A dead or unresponsive role delays that by at most
     `RELOAD_TIMEOUT_NS`.
+
+    The first router passes JetStream's new subscriptions on only when both have applied the reload. `further_routers`
+    are therefore asked to catch up with it after all `roles` have answered.
     """
 
     roles: set[str]
@@ -45,6 +56,7 @@ class PendingReload(Struct, kw_only=True):
     deadline_ns: int
     requester: Requester | None = None
     level: Level = "INF"
+    further_routers: set[str] = field(default_factory=set)
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
         """Record that a role has applied the reload identified by `loaded_at_ns`."""
@@ -54,14 +66,23 @@ class PendingReload(Struct, kw_only=True):
     def on_role_exit(self, role: str) -> None:
         """Stop waiting for a role that exited. It will be restarted with the new options."""
         self.roles.discard(role)
+        self.further_routers.discard(role)
+
+    def start_catch_up(self) -> list[str]:
+        """Return the routers that must be asked to catch up now, and wait for them once more."""
+        if self.roles:
+            return []
+        self.roles = self.further_routers
+        self.further_routers = set()
+        return sorted(self.roles)
 
     def is_complete(self, *, now_ns: int) -> bool:
         """Return whether every role has applied the reload or the deadline has passed."""
-        return not self.roles or now_ns >= self.deadline_ns
+        return not (self.roles or self.further_routers) or now_ns >= self.deadline_ns
 
 
 class ReloadCoordinator:
-    """Runs one reload at a time. `running` is a live view of the role processes."""
+    """Runs reloads, and completes them in the order of their starts. `running` is a live view of the role processes."""
 
     def __init__(
         self,
@@ -79,7 +100,7 @@ class ReloadCoordinator:
         self._status_files = status_files
         self._wall_ns = wall_ns
         self._monotonic_ns = monotonic_ns
-        self._pending: PendingReload | None = None
+        self._pending: deque[PendingReload] = deque()
         self._certificates: CertificateWatch | None = None
         self._watch_due_ns: int | None = None
         self._rejections = ReloadRejections()
@@ -125,14 +146,14 @@ class ReloadCoordinator:
         """Apply account JWTs from the resolver."""
         with self._boundary("an update of accounts", on_failure=partial(self._reject_accounts, requester)):
             updated = self.reloader.update_accounts(request.tokens, request.parsed)
-            if self._pending is None and updated.changes is not None and not updated.changes.names:
+            if not self._pending and updated.changes is not None and not updated.changes.names:
                 self._respond(requester)
             else:
                 self._broadcast(updated, requester)
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
-        if self._pending is not None:
-            self._pending.on_applied(role, loaded_at_ns=loaded_at_ns)
+        for pending in self._pending:
+            pending.on_applied(role, loaded_at_ns=loaded_at_ns)
 
     def on_role_ready(self, process: RoleProcess) -> None:
         """Tell a router what has been rejected."""
@@ -140,18 +161,21 @@ class ReloadCoordinator:
             process.send(self._rejections)
 
     def on_role_exit(self, role: str) -> None:
-        if self._pending is not None:
-            self._pending.on_role_exit(role)
+        for pending in self._pending:
+            pending.on_role_exit(role)
 
     def next_deadline_ns(self) -> int | None:
-        if self._pending is not None:
-            return self._pending.deadline_ns
+        if self._pending:
+            return self._pending[0].deadline_ns
         return self._postponed_until_ns if self._postponed else self._watch_due_ns
 
     def poll(self, now_ns: int) -> None:
-        """Complete the pending reload if every role has applied it or its deadline has passed. Watch the certificates."""
-        if self._pending is not None and self._pending.is_complete(now_ns=now_ns):
-            self._complete(self._pending)
+        """Complete the reloads that are in effect or whose deadlines have passed. Watch the certificates."""
+        for pending in self._pending:
+            for router in pending.start_catch_up():
+                self._running[router].send(CatchUp(loaded_at_ns=pending.loaded_at_ns))
+        while self._pending and self._pending[0].is_complete(now_ns=now_ns):
+            self._complete(self._pending.popleft())
         while self._postponed and now_ns >= (self._postponed_until_ns or 0):
             self.reload(self._postponed.pop(0))
         if not self.options.fleet.reload_certificates:
@@ -210,8 +234,6 @@ class ReloadCoordinator:
     def _broadcast(
         self, reloaded: ReloadResult, requester: Requester | None, *, only_certificates: bool = False
     ) -> None:
-        if self._pending is not None:
-            self._complete(self._pending)  # Log the previous reload's completion first.
         for warning in reloaded.warnings:
             self._log.write("WRN", warning)
         *changes, final_line = reloaded.lines
@@ -222,14 +244,16 @@ class ReloadCoordinator:
             with self._boundary("a reload", on_failure=partial(self._log_failure, "Failed to write the status files")):
                 self._status_files.apply_reload(reloaded.options)
         loaded_at_ns = self._wall_ns()
-        self._pending = PendingReload(
+        pending = PendingReload(
             roles=set(self._running),
+            further_routers={name for name, process in self._running.items() if process.spec.number > 1},
             line=final_line,
             loaded_at_ns=loaded_at_ns,
             deadline_ns=self._monotonic_ns() + RELOAD_TIMEOUT_NS,
             requester=requester,
             level=reloaded.level,
         )
+        self._pending.append(pending)
         for process in self._running.values():
             if reloaded.changes is None:
                 process.send(
@@ -239,7 +263,6 @@ class ReloadCoordinator:
                 process.send(ChangeAccounts(changes=reloaded.changes, loaded_at_ns=loaded_at_ns))
 
     def _complete(self, pending: PendingReload) -> None:
-        self._pending = None
         self._log.write(pending.level, pending.line)
         self._respond(pending.requester)
 

@@ -9,6 +9,7 @@ import socket
 import trio
 
 from natsfleet.shared.process.control import (
+    CatchUp,
     ControlChannel,
     Finished,
     LameDuck,
@@ -62,6 +63,8 @@ class _Echo:
                 self.is_lame_duck = True
                 self.accept_scope.cancel()
                 self.finish_if_idle()
+            case CatchUp():
+                self.channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case Reload():
                 self.log.info(f"{self.plan.role} reloads {command.options.max_payload_bytes}")
                 self.channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))

@@ -9,6 +9,7 @@ import nats
 import pytest
 
 from natsfleet.testing import ServerError, accounts, run_shared_server
+from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually
 
 BATCH_SIZE = 3
@@ -22,8 +23,8 @@ def shared():
             yield server
 
 
-async def store_first_message(account):
-    async with await nats.connect(account.url, allow_reconnect=False) as nc:
+async def store_first_message(account, **options):
+    async with await nats.connect(account.url, allow_reconnect=False, **options) as nc:
         await nc.jetstream().add_stream(name="ORDERS", subjects=["orders"])
         assert (await nc.jetstream().publish("orders", b"")).seq == 1
 
@@ -52,6 +53,14 @@ def test_jetstream_answers_at_once_in_the_first_account_of_a_batch(shared):
                 await store_first_message(account)
 
     asyncio.run(check())
+
+
+def test_shared_server_can_require_tls(tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    certificate = authority.issue_server()
+    config = f'tls {{ cert_file: "{certificate.cert_file}", key_file: "{certificate.key_file}" }}'
+    with run_shared_server(config=config) as server, server.account() as account:
+        asyncio.run(store_first_message(account, tls=authority.client_context()))
 
 
 def test_more_accounts_than_a_batch_can_be_lent_at_once(shared):
