@@ -184,7 +184,8 @@ impl DirectGets {
         let (queue, now_ns) = (self.queues.get_mut(&group)?, self.clock.elapsed_ns());
         let confirmed = raft.poll_reads(group, now_ns);
         while let Some(batch) = queue.batches.front_mut() {
-            let outcome = match batch.ticket <= confirmed && (!queue.was_delayed || raft.is_readable(group)) {
+            let is_still_current = !queue.was_delayed || raft.is_readable(group) || !raft.has_replica(group);
+            let outcome = match batch.ticket <= confirmed && is_still_current {
                 true => Some(Outcome::Answer(Freshness::Current)),
                 false => match self.forwarded.get(&group).filter(|_| has_left(raft, replicas, group)) {
                     Some(&account) => Some(Outcome::Forward(account)),

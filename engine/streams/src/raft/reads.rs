@@ -235,6 +235,11 @@ impl<F: WalFiles> MultiRaft<F> {
             .is_some_and(|replica| replica.reads.is_readable && replica.members().contains(replica.me))
     }
 
+    /// Returns false for a stream that needs no log, such as one in the memory of a single server.
+    pub fn has_replica(&self, group: GroupId) -> bool {
+        self.replicas.contains_key(&group)
+    }
+
     /// Returns when the local replica lost its leader, if it has none.
     pub fn leaderless_since_ns(&self, group: GroupId) -> Option<u64> {
         self.replicas.get(&group).filter(|replica| replica.known_leader().is_none())?.reads.leaderless_since_ns
