@@ -35,6 +35,7 @@ class LocalToken:
         try:
             if len(token) < _TOKEN_BYTES:
                 token = secrets.token_hex(_TOKEN_BYTES)
+                os.makedirs(options.fleet.data_dir, mode=0o700, exist_ok=True)
                 write_atomically(path, f"{token}\n".encode())
         except OSError as error:
             self._log.warn(f"HTTP API: cannot write the token for callers on this host: {error}")
