@@ -24,7 +24,7 @@ from natsfleet.shared.config.options import fields
 from natsfleet.shared.config.options.node import Options
 from tests.kit.attribute_reads import find_attribute_reads
 
-SERVICES = Path(__file__).resolve().parents[2] / "services"
+SERVICES = Path(__file__).resolve().parents[2] / "natsfleet"
 PASSIVE_MODULES = ("natsfleet.shared.config", "natsfleet.router.monitoring", "natsfleet.supervisor.log.banner")
 """Modules that only validate or display options."""
 
