@@ -76,6 +76,8 @@ class Site(Node):
     def __init__(self, name: str, surroundings: Surroundings, *, more: str = "") -> None:
         super().__init__(name, surroundings)
         self.more = more
+        self.bytes_per_s: int | None = None
+        """The present limit on the bandwidth of its link."""
 
     def join(self, token: str) -> None:
         """Set the device up with an empty disk, and start it."""
@@ -102,6 +104,7 @@ class Site(Node):
 
     def limit_bandwidth(self, bytes_per_s: int | None) -> None:
         """Limit each direction of the site's link, or lift the limit."""
+        self.bytes_per_s = bytes_per_s
         MACHINES.set_bandwidth(self.machine.number, bytes_per_s)
 
 

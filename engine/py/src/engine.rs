@@ -209,6 +209,19 @@ impl ForwardingEngine {
         self.submit(move |engine, now_ns| engine.measure_rtt(cid, now_ns));
     }
 
+    /// Starts to watch whether the input from another server lags. Call before that server gets its first PING.
+    fn watch_input_lag(&self, cid: u64) {
+        self.submit(move |engine, _| engine.watch_input_lag(cid));
+    }
+
+    /// Returns the watched connections among `cids` on which a PONG takes over two seconds.
+    fn select_lagging(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<Vec<u64>> {
+        self.query_batches(py, &cids, |event_loop, batch| {
+            let now_ns = event_loop.now_ns();
+            event_loop.engine().select_lagging(batch, now_ns)
+        })
+    }
+
     /// Stops reading from an account's NATS clients. Returns those that need `resume_peer`.
     fn pause_clients(&self, py: Python<'_>, account: u32) -> PyResult<Vec<u64>> {
         self.query(py, move |event_loop| event_loop.engine().pause_clients(account))

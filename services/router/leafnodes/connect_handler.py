@@ -477,6 +477,8 @@ class LeafConnectHandler:
         del self._pending[pending.cid]
         self.registry.add(peer)
         self.sites.on_connected(peer, sends_status=connect.extensions.sends_status)
+        if connect.extensions.sends_status:
+            self._engine.watch_input_lag(peer.cid)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
         leaf = self._connection(connect, authorized)

@@ -58,7 +58,10 @@ class LeafnodeLauncher:
         return [] if self._service is None else list(self._service.connect_handler.duplicates.report(time.time()))
 
     def list_connected_sites(self) -> list[EdgeSite]:
-        return [] if self._service is None else self._service.connect_handler.sites.list_connected()
+        if self._service is None:
+            return []
+        lagging = self._core.engine.select_lagging([peer.cid for peer in self._service.registry])
+        return self._service.connect_handler.sites.list_connected(lagging=set(lagging))
 
     def list_departed_sites(self) -> list[EdgeSite]:
         return [] if self._service is None else self._service.connect_handler.sites.list_departed(time.time())

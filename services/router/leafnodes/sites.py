@@ -42,6 +42,12 @@ class _Connection(Struct):
     counted_s: float = 0
     has_warned: bool = False
 
+    def describe(self, *, is_lagging: bool) -> EdgeSite:
+        """While the site's input lags, a status with a larger backlog may be waiting behind it."""
+        if not is_lagging or self.site.status is None:
+            return self.site
+        return replace(self.site, status=replace(self.site.status, is_counted=False))
+
 
 def _key(site: EdgeSite) -> _Key:
     return _Key(site.label, site.account)
@@ -70,9 +76,9 @@ class Sites:
         site = replace(site, member=peer.member)
         self._connections[peer.cid] = _Connection(site, sends_status)
 
-    def find(self, cid: int) -> EdgeSite | None:
+    def find(self, cid: int, *, is_lagging: bool) -> EdgeSite | None:
         connection = self._connections.get(cid)
-        return None if connection is None else connection.site
+        return None if connection is None else connection.describe(is_lagging=is_lagging)
 
     def set_settings(self, cid: int, settings: str, *, takes_settings: bool) -> None:
         if (connection := self._connections.get(cid)) is not None:
@@ -141,8 +147,8 @@ class Sites:
     def has_departed(self) -> bool:
         return bool(self._departed)
 
-    def list_connected(self) -> list[EdgeSite]:
-        return [each.site for each in self._connections.values()]
+    def list_connected(self, *, lagging: Container[int]) -> list[EdgeSite]:
+        return [each.describe(is_lagging=cid in lagging) for cid, each in self._connections.items()]
 
     def list_departed(self, now_s: float) -> list[EdgeSite]:
         """Return the sites that have not connected to this node again. They may have connected to another."""

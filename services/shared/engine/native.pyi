@@ -186,6 +186,10 @@ class ForwardingEngine:
         """Sends a protocol line to another server."""
     def measure_rtt(self, cid: int) -> None:
         """Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start."""
+    def watch_input_lag(self, cid: int) -> None:
+        """Starts to watch whether the input from another server lags. Call before that server gets its first PING."""
+    def select_lagging(self, cids: Sequence[int]) -> list[int]:
+        """Returns the watched connections among `cids` on which a PONG takes over two seconds."""
     def pause_clients(self, account: int) -> list[int]:
         """Stops reading from an account's NATS clients. Returns those that need `resume_peer`."""
     def resume_peer(self, cid: int) -> None:

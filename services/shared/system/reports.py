@@ -115,7 +115,10 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     problems: Annotated[list[SiteProblem], msgspec.Meta(max_length=SITE_LISTED_MAX)] = []
     problems_total: _Count = 0
     is_counted: bool = False
-    """Whether `unsent` is all that the hub lacks. Otherwise it is a lower bound, as it is from release 1.2.0."""
+    """Whether `unsent` is all that the hub lacks. Otherwise it is a lower bound, as it is from release 1.2.0.
+
+    The hub clears this while a later status may be waiting on the site's link.
+    """
 
     @property
     def is_disk_low(self) -> bool:

@@ -7,6 +7,7 @@ use crate::collections::hash::seeded_state;
 use crate::collections::split_map::SplitMap;
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::{GatewayPhase, GatewayState};
+use crate::connections::input_lag::InputLag;
 use crate::connections::last_match::LastMatch;
 use crate::connections::unanswered::Unanswered;
 use crate::connections::violations::Violations;
@@ -107,6 +108,8 @@ pub struct Conn {
     pub(crate) pings_out: u32,
     pub(crate) ping_sent_ns: u64,
     pub(crate) delay: LinkDelay,
+    /// Set on the connection of an edge site that sends its status.
+    pub(crate) input_lag: Option<Box<InputLag>>,
     pub(crate) rtt_ns: u64,
     pub(super) rtt_at_ns: u64,
     pub(crate) opened_ns: u64,

@@ -8,6 +8,7 @@ mod conn;
 mod deferred_interest;
 mod gateway_state;
 mod identity;
+mod input_lag;
 mod invariants;
 mod last_match;
 mod link_delay;

@@ -191,8 +191,24 @@ impl Connections {
         }
         conn.pings_out += 1;
         conn.ping_sent_ns = now_ns;
-        self.send(slot, b"PING\r\n");
+        self.send_ping(slot, now_ns);
         None
+    }
+
+    fn send_ping(&mut self, slot: u32, now_ns: u64) {
+        if let Some(lag) = self.slots.get_mut(slot).and_then(|conn| conn.input_lag.as_mut()) {
+            lag.on_ping_sent(now_ns);
+        }
+        self.send(slot, b"PING\r\n");
+    }
+
+    /// Counts the input of a server whose lag is watched, and pings it if it is busy.
+    pub(crate) fn count_watched_input(&mut self, slot: u32, bytes: usize, awaited_bytes: usize, now_ns: u64) {
+        let Some(conn) = self.slots.get_mut(slot) else { return };
+        let Some(lag) = &mut conn.input_lag else { return };
+        if lag.on_input(bytes, awaited_bytes, now_ns) && !conn.is_advertising {
+            self.send_ping(slot, now_ns);
+        }
     }
 
     pub(crate) fn handle_ping(&mut self, slot: u32) {
@@ -217,6 +233,9 @@ impl Connections {
         }
         conn.pings_out = 0;
         conn.delay.on_pong();
+        if let Some(lag) = &mut conn.input_lag {
+            lag.on_pong(now_ns);
+        }
         if conn.kind == ConnKind::Raft {
             conn.ping_due_ns = now_ns + IDLE_RAFT_PING_NS;
         }
@@ -237,7 +256,7 @@ impl Connections {
     pub(crate) fn probe(&mut self, slot: u32, now_ns: u64) {
         let established = self.slots.get_mut(slot).filter(|conn| conn.is_authenticated() && !conn.is_advertising);
         if established.is_some_and(|conn| conn.delay.begin_probe(now_ns)) {
-            self.send(slot, b"PING\r\n");
+            self.send_ping(slot, now_ns);
         }
     }
 
@@ -246,7 +265,7 @@ impl Connections {
         let is_due = |conn: &&mut Conn| conn.rtt_ns == 0 && conn.ping_sent_ns == 0 && !conn.is_advertising;
         if let Some(conn) = self.slots.get_mut(slot).filter(is_due) {
             conn.ping_sent_ns = now_ns;
-            self.send(slot, b"PING\r\n");
+            self.send_ping(slot, now_ns);
         }
     }
 

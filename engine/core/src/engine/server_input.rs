@@ -85,6 +85,7 @@ impl Engine {
                 }
             }
         }
+        self.conns.count_watched_input(slot, at - base, need, now_ns);
         // Never stall a server connection: one slow subscriber would delay all of its publishers.
         FeedResult { used: at - base, need, stall: false }
     }
@@ -286,6 +287,25 @@ impl Engine {
             self.conns.measure_rtt(slot, now_ns);
             self.run_deferred();
         }
+    }
+
+    /// Starts to watch whether the input from another server lags. Call before that server gets its first PING.
+    pub fn watch_input_lag(&mut self, cid: u64) {
+        if let Some(conn) = self.conns.slot_of(cid).and_then(|slot| self.conns.get_mut(slot)) {
+            conn.input_lag = Some(Box::default());
+        }
+    }
+
+    /// Returns the watched connections among `cids` whose input lags.
+    pub fn select_lagging(&self, cids: &[u64], now_ns: u64) -> Vec<u64> {
+        let mut lagging = Vec::new();
+        for &cid in cids {
+            let Some(conn) = self.conns.slot_of(cid).and_then(|slot| self.conns.get(slot)) else { continue };
+            if conn.input_lag.as_ref().is_some_and(|lag| lag.is_lagging(now_ns)) {
+                lagging.push(cid);
+            }
+        }
+        lagging
     }
 
     /// Publishes a message that came over a route, a gateway or a role link. Returns the number of receivers.

@@ -15,7 +15,8 @@ use crate::store::BlockStorage;
 const MARK: &str = "stored-";
 /// How long a delivery waits for a request, if the window causes none.
 const DELAY_NS: i64 = 2_000_000_000;
-const WINDOW_MIN: u64 = 16 << 10;
+/// A link of 4 kB/s carries this in a second.
+const WINDOW_MIN: u64 = 4 << 10;
 /// The window grows while a response takes less than this longer than the fastest one, and shrinks above twice that.
 /// Whatever else the link carries, such as the site's status, thus waits about a second behind the deliveries.
 const QUEUE_NS: i64 = 400_000_000;

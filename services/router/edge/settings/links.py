@@ -78,9 +78,15 @@ class SiteLinks:
             if not wanted or link.report.name.site in wanted or link.report.name.server in wanted
         ]
 
-    def describe(self, cid: int, *, with_status: bool = False) -> ServerReport | None:
+    def select_lagging(self, cids: list[int]) -> set[int]:
+        """Return the connections whose latest status may be outdated, because their input waits in a queue."""
+        return set(self._engine.select_lagging(cids))
+
+    def describe(self, cid: int, *, with_status: bool = False, is_lagging: bool = False) -> ServerReport | None:
         """Return a connection's report as of now, or None if it has closed."""
-        if (link := self._links.get(cid)) is None or (site := self._leafnodes.sites.find(cid)) is None:
+        link = self._links.get(cid)
+        site = self._leafnodes.sites.find(cid, is_lagging=is_lagging)
+        if link is None or site is None:
             return None
         return replace(
             link.report,

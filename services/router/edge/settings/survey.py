@@ -95,8 +95,11 @@ class Survey:
         if not request.only_connected:
             sites = set(request.sites)
             found.reports += [each for each in self._writer.list_unwritten() if not sites or each.name.site in sites]
-        for cid in self._links.list_connections(*request.sites):
-            if (report := self._links.describe(cid, with_status=request.with_status)) is not None:
+        cids = self._links.list_connections(*request.sites)
+        lagging = self._links.select_lagging(cids)
+        for cid in cids:
+            report = self._links.describe(cid, with_status=request.with_status, is_lagging=cid in lagging)
+            if report is not None:
                 found.reports.append(report)
             await trio.lowlevel.checkpoint()
         return found
