@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 from tests.faults.history.clients import Client, Recorder
 from tests.faults.history.records import FaultKind, Publish, Request, Stream
-from tests.kit.eventually import every
+from tests.kit.eventually import every, pace
 from tests.simulator.cluster import Cluster
 from tests.simulator.edge import Site, read_stream
 from tests.simulator.marks import action
@@ -18,8 +18,8 @@ EVENT_BYTES = 500
 AUDIT_INTERVAL_S = 2.0
 REPORT_DELAY_S = 10.0
 """The hub's figure for a backlog may be this late."""
-REPORT_SHARE = 0.9
-"""The figure must be at least this share of the truth."""
+COUNTED_BYTES_PER_S = 32_000
+"""On a slower link, the hub may say that it does not know the backlog. Any other figure is judged as a count."""
 SETTLING_S = 15.0
 """After a fault of a server or of its connection, the figure is not judged for this long."""
 _WRONG_CLOCKS = (FaultKind.CLOCK_FORWARD, FaultKind.CLOCK_BACK)
@@ -47,6 +47,7 @@ class Events:
     def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
         self._cluster, self._recorder = cluster, recorder
         self._accounts = {site: _Account(site, recorder) for site in cluster.hub.sites.values()}
+        self._idle: list[Site] = []
         self._skipped_at = 0.0
         self._disturbances = 0
         self._disturbed_at = -SETTLING_S
@@ -62,6 +63,17 @@ class Events:
         account = self._accounts[site]
         for _ in range(events):
             await account.client.send(account.copy, Publish(f"events.{site.name}.sale", EVENT_BYTES))
+
+    @action
+    async def idle(self, site: Site, seconds: float) -> None:
+        """The site has no steady events, which could make up for older ones that its backlog leaves out."""
+        self._idle.append(site)
+        await pace(seconds, why="the site is idle")
+        self._idle.remove(site)
+
+    async def record_unless_idle(self, site: Site) -> None:
+        if site not in self._idle:
+            await self.record(site, 1)
 
     # What excuses a loss
 
@@ -149,15 +161,18 @@ class Events:
         owed = sum(event.succeeded_at < due_at for event in self.list_owed(account.site))
         if owed <= len(account.seen):
             return
+        bytes_per_s = account.site.bytes_per_s
         row = await self._cluster.hub.describe(account.site)
-        if row is None or not row.is_connected or row.status is None or row.status.unsent is None:
+        if row is None or not row.is_connected or row.status is None:
+            return
+        if not row.status.is_counted and bytes_per_s is not None and bytes_per_s < COUNTED_BYTES_PER_S:
             return
         # The hub's count is read last, so that what arrives meanwhile only lowers the truth.
         info = await self._cluster.request(via, f"$JS.API.STREAM.INFO.{account.copy.name}")
         if "state" not in info or not self._is_settled():
             return
         missing = owed - info["state"]["messages"]
-        if row.status.unsent < REPORT_SHARE * missing:
+        if row.status.unsent < missing:
             text = (
                 f"{account.site.name}: the hub understates the backlog\nAt {self._recorder.now():.3f} it reports "
                 f"{row.status.unsent} unsent, and lacks {missing} events that are over {REPORT_DELAY_S:g} s old"

@@ -16,6 +16,7 @@ from tests.simulator.buckets import KEYS
 from tests.simulator.cluster import FOLLOWERS, LEADER_OF, META_NAME
 from tests.simulator.devices import Devices
 from tests.simulator.edge import site_names
+from tests.simulator.events import SETTLING_S
 from tests.simulator.faults import Faults
 from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.site_faults import SiteFaults
@@ -48,6 +49,7 @@ _COSTLY = ("use-api", "publish-large", "admin-remove", "admin-remove-dead")
 """A round has each of these only once, because it takes as long as all other steps."""
 _SLOW_FAULTS = ("slow-link", "fill-copy")
 """These outlast the time by which the hub's figure for a backlog may be late."""
+_BACKLOG_ROUND_ODDS = 0.25
 
 
 def draw_script(seed: int, *, has_sites: bool = False) -> Script:
@@ -63,6 +65,8 @@ def draw_script(seed: int, *, has_sites: bool = False) -> Script:
     steps = _Planner(rng, script).draw_round()
     while rng.random() < 0.15:
         steps += [Step(0, CHECK), *_Planner(rng, script).draw_round()]
+    if has_sites and rng.random() < _BACKLOG_ROUND_ODDS:
+        steps += [Step(0, CHECK), *_Planner(rng, script).draw_backlog_round()]
     return replace(script, steps=tuple(steps))
 
 
@@ -120,6 +124,22 @@ class _Planner:
             Step(rng.choice(GAPS_S), "admin-remove-dead", (leader, self._draw_number("seconds"))),
         ]
 
+    def draw_backlog_round(self) -> list[Step]:
+        """A backlog grows without any other fault, because the hub's figure is not judged for a while after one."""
+        rng = self._rng
+        site = rng.choice(site_names(self._script.sites))
+        seconds = str(round(SETTLING_S + rng.uniform(5, 10), 2))
+        if rng.random() < 0.5:
+            fault = Step(0.5, "slow-link", (site, self._draw_number("bytes_per_s"), seconds))
+        else:
+            fault = Step(0.5, "fill-copy", (site, rng.choice(node_names(self._script.nodes)), seconds))
+        # The first burst widens the window of the site's deliveries.
+        steps = [Step(0.1, "record", (site, self._draw_number("events"))), fault]
+        steps.append(Step(rng.choice(GAPS_S), "record", (site, self._draw_number("events"))))
+        if rng.random() < 0.7:
+            steps.append(Step(0, "idle", (site, seconds)))
+        return steps
+
     def _alternate_replicas(self) -> None:
         """Scale down and up in turn, so that each scaling undoes the one before it."""
         counts = itertools.cycle(("1", "3"))
@@ -130,6 +150,8 @@ class _Planner:
     def _is_possible(self, action: str) -> bool:
         if action == "purge-account":
             return not self._script.sites and all(stream in STREAMS for stream in self._script.streams)
+        if action == "idle":  # The faults of an ordinary round need unsent events.
+            return False
         if ACTIONS[action].owner in OWNERS_WITH_SITES:
             return self._script.sites > 0
         if ACTIONS[action].owner is Devices:

@@ -124,7 +124,7 @@ class Workload:
 
     async def _record_steadily(self) -> None:
         async for _ in every(PUBLISH_INTERVAL_S):
-            await self._events.record(self._rng.choice(list(self._cluster.hub.sites.values())), 1)
+            await self._events.record_unless_idle(self._rng.choice(list(self._cluster.hub.sites.values())))
 
     def _draw_node(self) -> str:
         return self._rng.choice(list(self._clients))
