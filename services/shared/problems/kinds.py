@@ -159,7 +159,7 @@ def build_problem(
     )
 
 
-def rank_kinds(problems: Iterable[Problem]) -> dict[str, int]:
+def rank_kinds(problems: Sequence[Problem]) -> dict[str, int]:
     """Return the place in the list of each kind that occurs: the worst first, but a cause above its consequences."""
     present = {problem.kind for problem in problems}
     ranks = dict[str, int]()

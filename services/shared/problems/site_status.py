@@ -26,7 +26,7 @@ def build_status(
 
     If the JetStream role `is_down`, `jetstream` is its last report.
     """
-    found = _find_problems(name, router, None if is_down else jetstream, is_down=is_down, now_s=now_s)
+    found = list(_find_problems(name, router, None if is_down else jetstream, is_down=is_down, now_s=now_s))
     rank = rank_kinds(found)
     # The hub judges the disk's figures itself.
     problems = [each for each in found if each.account in ("", account) and each.kind != "DiskLow"]

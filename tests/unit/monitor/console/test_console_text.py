@@ -30,7 +30,7 @@ def test_edited_value_is_unchanged_by_a_text_field(value):
 
 def test_cause_is_listed_above_its_consequences_but_not_above_a_worse_problem():
     def order(*kinds):
-        return list(rank_kinds(build_problem(kind, "", "") for kind in kinds))
+        return list(rank_kinds([build_problem(kind, "", "") for kind in kinds]))
 
     assert order("StreamQuorumLost", "MetaQuorumLost", "NodeMissing")[0] == "NodeMissing"
     assert order("StreamUnderReplicated", "DiskLow", "RouteDown") == ["RouteDown", "StreamUnderReplicated", "DiskLow"]
