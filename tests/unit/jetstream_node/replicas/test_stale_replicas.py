@@ -12,7 +12,7 @@ from natsfleet.jetstream_node.meta.entries import MetaEntry, decode_entry
 from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
 from natsfleet.jetstream_node.replicas.reconciler import Reconciler
 from natsfleet.jetstream_node.streams.registry import Registry
-from natsfleet.shared.engine.operations import RaftStatus, RemoveStream
+from natsfleet.shared.engine.operations import ForgetStream, RaftStatus, RemoveStream
 from natsfleet.shared.telemetry.log import Logger
 
 ME = 1
@@ -34,7 +34,8 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         return RaftStatus(is_assigned=False)
 
     unused: Any = None
-    store: Any = SimpleNamespace(operate=operate)
+    submitted: list[object] = []
+    store: Any = SimpleNamespace(operate=operate, operate_nowait=submitted.append)
     reconciler = Reconciler(
         machine,
         Registry({}),
@@ -51,3 +52,4 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
             await reconciler.wait_reconciled(group, timeout_s=5)
         nursery.cancel_scope.cancel()
     assert sorted(removed) == [1, 2]
+    assert submitted == [ForgetStream(2)], "only a stream that goes on elsewhere can have later secure deletes"
