@@ -21,7 +21,6 @@ from natsfleet.jetstream_node.replicas.consumer_recorder import ConsumerRecorder
 from natsfleet.jetstream_node.replicas.notifications import NotificationHandler
 from natsfleet.jetstream_node.rpc.coordinator import RpcCoordinator
 from natsfleet.jetstream_node.schema.errors import ApiError
-from natsfleet.jetstream_node.sourcing.orphan_sweeper import OrphanSweeper
 from natsfleet.jetstream_node.storage.default_limit import FreeSpaceWatch
 from natsfleet.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
 from natsfleet.jetstream_node.streams.accounts import limit_storage
@@ -68,6 +67,7 @@ FLUSH_TIMEOUT_S: Final = 0.5
 CLOCK_CHECK_TIMEOUT_S: Final = 3.0
 CLOCK_POLL_S: Final = 0.02
 CONVERSION_POLL_S: Final = 0.02
+ORPHANS_POLL_S: Final = 30.0
 REMOVAL_TIMEOUT_S: Final = 10.0
 """Time that startup waits for the streams that are not this node's to be removed or quarantined."""
 
@@ -206,13 +206,22 @@ class JetStreamNode:
         )
         nursery.start_soon(core.meta_group.run, listener, core.settings.standalone, name="nodes")
         nursery.start_soon(self._api.purger.run, name="purges")
-        sweeper = OrphanSweeper(
-            core.meta, core.registry, core.leaders, core.requester, domain=core.settings.domain, log=core.resources.log
-        )
-        nursery.start_soon(sweeper.run, name="orphans")
+        nursery.start_soon(self._sweep_orphans, name="orphans")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(core.surveyor.run, name="survey")
         nursery.start_soon(self._keep_files, name="files")
+
+    async def _sweep_orphans(self) -> None:
+        core = self._core
+        while not core.meta.machine.orphans:
+            await wait_for_tick(ORPHANS_POLL_S)
+        # Lazy import: most nodes never have an orphan.
+        from natsfleet.jetstream_node.sourcing.orphan_sweeper import OrphanSweeper
+
+        sweeper = OrphanSweeper(
+            core.meta, core.registry, core.leaders, core.requester, domain=core.settings.domain, log=core.resources.log
+        )
+        await sweeper.run()
 
     def _raise_file_limit(self, default_bytes: int) -> None:
         if default_bytes > self._core.settings.default_file_bytes:

@@ -32,7 +32,6 @@ from natsfleet.shared.system.stream_lists import (
     WaitingLetters,
     first_streams,
 )
-from natsfleet.shared.wire.buckets import classify_stream
 
 
 class StreamLister:
@@ -150,6 +149,8 @@ def _is_selected(account: str, stream: Stream, options: StreamzOptions) -> bool:
 
 
 def _is_bucket(stream: Stream) -> bool:
+    from natsfleet.shared.wire.buckets import classify_stream  # Lazy import: only the console asks for buckets.
+
     config = stream.config
     sources = [config.mirror] if config.mirror else config.sources or []
     origins = [source.name for source in sources]

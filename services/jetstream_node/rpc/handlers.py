@@ -16,7 +16,6 @@ from natsfleet.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from natsfleet.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from natsfleet.jetstream_node.replicas.swaps import Swaps
 from natsfleet.jetstream_node.rpc import messages
-from natsfleet.jetstream_node.rpc.mqtt_copies import erase_copies, find_payload
 from natsfleet.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
 from natsfleet.jetstream_node.schema.errors import ApiError, unavailable
 from natsfleet.jetstream_node.schema.info import StreamInfo
@@ -154,8 +153,12 @@ class RpcHandlers:
                 await self._swaps.begin(*registered)
                 return None
             case messages.FindPayload():
+                from natsfleet.jetstream_node.rpc.mqtt_copies import find_payload  # Lazy import.
+
                 return await find_payload(self._store, stream, call)
             case messages.EraseCopies():
+                from natsfleet.jetstream_node.rpc.mqtt_copies import erase_copies  # Lazy import.
+
                 return await erase_copies(self._store, stream, call)
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)

@@ -68,11 +68,11 @@ class OrphanSweeper:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            await wait_for_tick(INTERVAL_S)
             if due := self._take_due():
                 # After an ApiError, this node no longer leads, and the next leader repeats the requests.
                 with Boundary(self._log, "the consumers of deleted copies"), suppress(ApiError):
                     await self._sweep(due)
+            await wait_for_tick(INTERVAL_S)
 
     def _take_due(self) -> list[Orphan]:
         orphans = self._meta.machine.orphans if self._leaders.is_leader(META) else {}

@@ -20,7 +20,6 @@ from natsfleet.jetstream_node.api.handlers.responses import (
     StreamPage,
     Success,
 )
-from natsfleet.jetstream_node.api.handlers.secure_deletes import SecureDeletes
 from natsfleet.jetstream_node.api.handlers.staged_streams import StagedStreams, parse_activation
 from natsfleet.jetstream_node.api.handlers.usage_collector import UsageCollector
 from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
@@ -93,7 +92,6 @@ class StreamHandlers:
         self._settings = settings
         self._usage = UsageCollector(store, rpc)
         self._listings = Listings()
-        self._secure_deletes = SecureDeletes(store, rpc)
         self.account_info: Final = BatchHandler(self._prepare_account_info, self._prepare_local_account_info)
 
     async def _prepare_account_info(self, requests: Sequence[Request]) -> SyncHandler:
@@ -358,18 +356,24 @@ class StreamHandlers:
         if stream.config.deny_delete:
             raise ApiError(ErrorCode.MESSAGE_DELETE_FAILED, "message delete not permitted")
         await self._refuse_converging_mirror(stream, ErrorCode.MESSAGE_DELETE_FAILED)
-        mqtt_message = None
-        if not params.no_erase:
-            mqtt_message = await self._secure_deletes.read_mqtt_message(request.account, stream, params.seq)
+        if params.no_erase:
+            await self._remove_message(stream, params)
+            return Success()
+        from natsfleet.jetstream_node.api.handlers.secure_deletes import SecureDeletes  # Lazy import.
+
+        secure_deletes = SecureDeletes(self._store, self._rpc)
+        mqtt_message = await secure_deletes.read_mqtt_message(request.account, stream, params.seq)
+        await self._remove_message(stream, params)
+        request.unlock()
+        await secure_deletes.finish(request.account, stream, mqtt_message)
+        return Success()
+
+    async def _remove_message(self, stream: Stream, params: bodies.DeleteMessage) -> None:
         try:
             await self._store.execute(stream.group, params.to_call())
         except ApiError as error:
             error.is_error = False
             raise
-        if not params.no_erase:
-            request.unlock()
-            await self._secure_deletes.finish(request.account, stream, mqtt_message)
-        return Success()
 
     async def _refuse_converging_mirror(self, stream: Stream, code: ErrorCode) -> None:
         """Raise ApiError for a mirror that follows a bucket's removals. It would never fetch a removed message again."""
