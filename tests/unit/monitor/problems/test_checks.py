@@ -77,15 +77,15 @@ def test_move_that_waits_for_a_server_is_a_problem():
         assert titles(report=report, groups=compute_quorums([report])) == expected
 
 
-def test_worst_problem_comes_first():
+def test_worst_problem_comes_first_below_its_cause():
     name = reports.StreamName("A", "S")
     incidents = [reports.Incident(kind, name, "text", NOW_S - 5) for kind in ("repaired", "repaired", "lost")]
     restarted = replace(ROUTER, processes=[*ROUTER.processes, reports.Process("router", 0, 0, 0, NOW_S - 60)])
     assert titles(
         restarted, report=replace(REPORT, findings=reports.Findings(incidents=incidents, damaged=[name]))
     ) == [
-        "Stream A > S has lost messages",
         "Stream A > S is damaged on n1",
+        "Stream A > S has lost messages",
         "Stream A > S had damaged messages",
         "The router of n1 has restarted",
     ]
