@@ -111,7 +111,7 @@ async def test_sigterm_does_not_cut_lame_duck_mode_short_and_requests_are_answer
         await client.expect_info(ldm=True)
         await eventually(lambda: 'Trapped "terminated" signal' in server.log_text())
         await client.subscribe("answer")
-        await client.publish("$SYS.REQ.SERVER.PING.IDZ", reply="answer")
+        await client.send(b"PUB $SYS.REQ.SERVER.PING.IDZ answer 0\r\n\r\n")
         assert (await client.expect_message()).json()["id"] == client.info["server_id"]
         server.signal(signal.SIGINT)
 
