@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from typing import Final
@@ -69,7 +68,7 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         if not await self.records.exists():
             routes = self.options.cluster.routes if self.options.cluster is not None else ()
             await self.records.create(replicas_min=min(max(len(routes), 1), REPLICAS))
-        now_s = int(time.time())
+        now_s = await self.records.read_time_s()
         new = SiteRecord(name=name, key=request.key, token_sha256=request.token_sha256, added_s=now_s)
         new = replace(new, expires_s=0 if request.key else now_s + request.lifetime_s)
         new = replace(new, servers=tuple(map(SiteServer, request.servers)))
@@ -99,10 +98,13 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         )
 
     async def revoke(self, request: RevokeSite) -> SiteResponse:
-        return await self._update(request.name, lambda old: replace(old, revoked_s=old.revoked_s or int(time.time())))
+        await self._require_records(request.name)
+        now_s = await self.records.read_time_s()
+        return await self._update(request.name, lambda old: replace(old, revoked_s=old.revoked_s or now_s))
 
     async def set_group(self, request: SetGroup) -> SiteResponse:
         self._check_group(request.group)
+        await self._require_records(request.name)
         response = await self._update(request.name, lambda old: replace(old, group=request.group))
         await self._provide_commands(response.records[0])
         return response
@@ -125,16 +127,16 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         lost = {each.group for each in records if each.group and not each.revoked_s} - self.edge.groups.keys()
         return [f"the edge block has no group {quote(name)}, so it grants its sites nothing" for name in sorted(lost)]
 
-    async def _update(self, name: str, change: Callable[[SiteRecord], SiteRecord]) -> SiteResponse:
-        missing = EnrolmentError(f"there is no site {quote(name)}; `natsfleet edge list` shows all")
+    async def _require_records(self, name: str) -> None:
+        if find_name_error(name) or not await self.records.exists():
+            raise _describe_missing(name)
 
+    async def _update(self, name: str, change: Callable[[SiteRecord], SiteRecord]) -> SiteResponse:
         def change_existing(old: SiteRecord | None) -> SiteRecord:
             if old is None:
-                raise missing
+                raise _describe_missing(name)
             return change(old)
 
-        if find_name_error(name) or not await self.records.exists():
-            raise missing
         return SiteResponse(records=[await self._change(name, change_existing)])
 
     async def _change(self, name: str, change: Callable[[SiteRecord | None], SiteRecord]) -> SiteRecord:
@@ -184,6 +186,10 @@ class SiteAdmin(Struct, frozen=True, kw_only=True):
         if (tls := (self.options.leafnodes or LeafnodesOptions()).tls) and (tls.verify or tls.verify_and_map):
             warnings.append("the leafnode port requires a client certificate, which a join token does not provide")
         return warnings
+
+
+def _describe_missing(name: str) -> EnrolmentError:
+    return EnrolmentError(f"there is no site {quote(name)}; `natsfleet edge list` shows all")
 
 
 def _check_servers(request: AddSite) -> None:

@@ -9,9 +9,11 @@ import msgspec
 
 from natsfleet.router.jetstream.client import JetStreamClient, RejectedError, StoreError, header, status
 from natsfleet.router.jetstream.records import CONFLICTS, Record, RecordReader, is_current
+from natsfleet.router.jetstream.stream_time import read_stream_time
 from natsfleet.shared.system.enrolment import SiteRecord
 from natsfleet.shared.wire.edge import RECORDS_PREFIX, RECORDS_STREAM, find_name_error
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import SECOND_NS
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 REPLICAS: Final = 3
@@ -64,6 +66,11 @@ class SiteRecords:
                 if error.err_code != ErrorCode.STREAM_NAME_IN_USE:
                     raise StoreError(f"cannot create stream {RECORDS_STREAM}: {error}") from None
             return
+
+    async def read_time_s(self) -> int:
+        """Return the time for a record. One router writes it and another judges it, so neither uses its own clock."""
+        now = await read_stream_time(self._client, RECORDS_STREAM)
+        return now.time_ns // SECOND_NS
 
     async def read(self, name: str) -> StoredSite:
         return _decode(await self._reader.read(name))

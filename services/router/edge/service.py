@@ -20,7 +20,14 @@ from natsfleet.router.edge.site_mirrors import SiteMirrors
 from natsfleet.router.edge.stream_provider import HubStreamProvider, SiteAccount
 from natsfleet.router.jetstream.client import JetStreamClient, StoreError
 from natsfleet.router.leafnodes.connect_handler import LeafConnectHandler
-from natsfleet.router.leafnodes.site_rights import SiteLogin, check_claim, check_record, find_account
+from natsfleet.router.leafnodes.site_rights import (
+    SiteLogin,
+    check_claim,
+    check_record,
+    find_account,
+    has_joined,
+    join_site,
+)
 from natsfleet.router.lifecycle.core import RouterCore
 from natsfleet.router.lifecycle.live_config import LiveConfig
 from natsfleet.router.system.peer_requests import PeerRequests
@@ -192,7 +199,9 @@ class EdgeService:
         store = await self._open_store()
         while True:
             old, seq = await store.records.read(login.connect.name)
-            new = check_record(login, old, time.time())
+            new = check_record(login, old)
+            if isinstance(new, SiteRecord) and not has_joined(login, new):
+                new = join_site(login, new, await store.records.read_time_s())
             if store is not self._store:
                 raise EnrolmentError("the account of the sites has changed")
             if isinstance(new, Rejected) or new == old:

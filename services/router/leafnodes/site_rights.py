@@ -88,13 +88,12 @@ def check_claim(login: SiteLogin) -> Rejected | None:
     return None
 
 
-def check_record(login: SiteLogin, record: SiteRecord | None, now_s: float) -> SiteRecord | Rejected:
-    """Return the record as it must be stored before the site is admitted. The claim must have been checked."""
+def check_record(login: SiteLogin, record: SiteRecord | None) -> SiteRecord | Rejected:
+    """Return the record if the device has the site's key, or its unused token. The claim must have been checked."""
     name, key = login.connect.name, login.options.nkey
     if record is None:
         return refuse_site(name, "it has not been added", is_known=False)
-    server = login.connect.member or name
-    known_key = record.find_key(server)
+    known_key = record.find_key(_name_server(login))
     if key != known_key and not hmac.compare_digest(hash_secret(login.options.password), record.token_sha256):
         return refuse_site(name, "it has neither the site's key nor its latest join token", is_known=False)
     if record.revoked_s:
@@ -103,9 +102,24 @@ def check_record(login: SiteLogin, record: SiteRecord | None, now_s: float) -> S
         return refuse_site(name, "the site was added without a server of this name", is_known=True)
     if known_key not in ("", key):
         return refuse_site(name, "another device has used the join token", is_known=True)
-    if not known_key and now_s >= record.expires_s:
-        return refuse_site(name, "the join token has expired", is_known=True)
-    return replace(record.with_key(server, key), joined_s=record.joined_s or int(now_s))
+    return record
+
+
+def has_joined(login: SiteLogin, record: SiteRecord) -> bool:
+    """Return whether a device that has passed `check_record` has logged in before."""
+    return bool(record.joined_s and record.find_key(_name_server(login)))
+
+
+def join_site(login: SiteLogin, record: SiteRecord, now_s: int) -> SiteRecord | Rejected:
+    """Return the record as it must be stored before a device that has passed `check_record` is first admitted."""
+    server = _name_server(login)
+    if not record.find_key(server) and now_s >= record.expires_s:
+        return refuse_site(login.connect.name, "the join token has expired", is_known=True)
+    return replace(record.with_key(server, login.options.nkey), joined_s=record.joined_s or now_s)
+
+
+def _name_server(login: SiteLogin) -> str:
+    return login.connect.member or login.connect.name
 
 
 def find_account(edge: EdgeOptions, directory: AuthDirectory) -> Account | None:

@@ -9,26 +9,16 @@ from contextlib import suppress
 from typing import Final
 
 import trio
-from msgspec import Struct
 
 from natsfleet.router.jetstream.client import StoreError
+from natsfleet.router.jetstream.stream_time import read_stream_time
 from natsfleet.router.mqtt.client import Client
 from natsfleet.router.mqtt.streams import SESSIONS
 from natsfleet.router.mqtt.sweeper import Sweeper
 from natsfleet.shared.engine.native import MqttEngine
 from natsfleet.shared.process.wall_clock import WALL_CLOCK
-from natsfleet.shared.wire.times import parse_rfc3339_ns
 
 INTERVAL_S: Final = 10.0
-
-
-class _State(Struct):
-    clock_lag: int = 0
-
-
-class _StreamTime(Struct):
-    ts: str
-    state: _State
 
 
 def share_wall_clock(engine: MqttEngine) -> None:
@@ -48,12 +38,8 @@ class ClockCheck:
 
     async def compare(self) -> None:
         """Call this before a session is aged. Raise StoreError if the stream does not answer."""
-        info = await self._client.read(_StreamTime, f"STREAM.INFO.{SESSIONS}")
-        try:
-            time_ns = parse_rfc3339_ns(info.ts)
-        except ValueError as error:
-            raise StoreError(f"stream {SESSIONS} reports an invalid time: {error}") from None
-        WALL_CLOCK.hear(self._account, time_ns=time_ns, is_doubted=info.state.clock_lag != 0)
+        heard = await read_stream_time(self._client, SESSIONS)
+        WALL_CLOCK.hear(self._account, time_ns=heard.time_ns, is_doubted=heard.is_doubted)
         share_wall_clock(self._engine)
 
     async def follow(self) -> None:

@@ -42,8 +42,9 @@ from natsfleet.jetstream_node.streams.settings import NodeSettings
 from natsfleet.jetstream_node.streams.sources import list_sources
 from natsfleet.jetstream_node.streams.staging import is_staged
 from natsfleet.shared.engine import queries
-from natsfleet.shared.engine.operations import ConfirmLeadership
+from natsfleet.shared.engine.operations import ConfirmLeadership, NodeTime
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.times import rfc3339
 
 NAMED_MISSING_MAX: Final = 10
 """The error of an incomplete listing names this many streams."""
@@ -296,7 +297,9 @@ class StreamHandlers:
             request.read_scope.check_lookup(params.subjects_filter)
         view, builder = await self._store.query(stream.group, params.to_call()), self._info_builder
         await request.read_scope.check_subject_counts(view.state.subjects)
-        info = await builder.stream_info(stream, view.state, now=request.now, versions=True)
+        # Routers rely on `ts`, so it is the node's time and not the system's, as in the engine's responses.
+        now = rfc3339(await self._store.operate(NodeTime()))
+        info = await builder.stream_info(stream, view.state, now=now, versions=True)
         return replace(
             info,
             total=view.total,
