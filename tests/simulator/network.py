@@ -89,6 +89,7 @@ class Network:
         dialed.connect(target.listeners[port].getsockname())
         if source is not None:
             far, (dialed, near) = dialed, socket.socketpair()
+            near.bind(far.getsockname() + b"-near")  # The network finds a machine's socket by the name of its peer.
             with near, far:  # The network gets copies, because a detached socket would end with the process that dials.
                 MACHINES.connect((source.machine, os.dup(near.fileno())), (target.machine, os.dup(far.fileno())))
         return dialed

@@ -11,6 +11,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use natsfleet_core::connections::LinkActivity;
+
 use crate::steps::{self, SharedThread};
 use crate::sys;
 
@@ -35,6 +37,7 @@ pub trait Simulator: Sync {
     /// Precedes each change of a file, and can make it fail.
     fn before_change(&self, file: &File, change: FileChange) -> io::Result<()>;
     fn disk_size(&self) -> DiskSize;
+    fn link_activity(&self, socket: RawFd) -> Option<LinkActivity>;
 }
 
 /// A thread's loop, as iterations that do not wait.
@@ -116,6 +119,14 @@ pub fn boot_id() -> String {
 /// Returns whether a time service confirms the system clock. A simulated machine has none.
 pub fn is_clock_synchronized() -> bool {
     simulator().is_none() && sys::is_clock_synchronized()
+}
+
+/// Returns when bytes last moved on a socket, or `None` if that is unknown.
+pub fn link_activity(socket: RawFd) -> Option<LinkActivity> {
+    match simulator() {
+        Some(simulator) => simulator.link_activity(socket),
+        None => sys::link_activity(socket),
+    }
 }
 
 /// Returns when a file was last changed. The files of a simulated machine do not have its time.

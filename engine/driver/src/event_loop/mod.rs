@@ -290,7 +290,7 @@ impl EventLoop {
             self.set_accept_paused(false);
         }
         self.expire_held();
-        let activity_of = |slot: u32| crate::sys::link_activity(self.sockets.get(slot as usize)?.as_ref()?.raw_fd());
+        let activity_of = |slot: u32| crate::host::link_activity(self.sockets.get(slot as usize)?.as_ref()?.raw_fd());
         self.engine.tick_with_sockets(self.now_ns, activity_of);
         for cid in self.engine.take_resumed() {
             self.resume_cid(cid);

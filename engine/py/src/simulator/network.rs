@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
+use std::mem::ManuallyDrop;
 use std::net::Shutdown;
 use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use natsfleet_core::collections::hash::Rng;
+use natsfleet_core::connections::LinkActivity;
 use natsfleet_driver::sys::Poll;
 
 use super::scheduling::Actor;
@@ -28,6 +31,12 @@ pub(super) struct End {
     pub socket: Arc<UnixStream>,
 }
 
+impl End {
+    fn has_name(&self, name: &[u8]) -> bool {
+        self.socket.local_addr().is_ok_and(|address| address.as_abstract_name() == Some(name))
+    }
+}
+
 /// One direction of a connection.
 struct Pipe {
     sender: End,
@@ -36,6 +45,10 @@ struct Pipe {
     due_ns: Option<u64>,
     unsent: Vec<u8>,
     has_lost_output: bool,
+    /// When bytes last arrived.
+    moved_ns: u64,
+    /// The sender had more to send then than the bandwidth allowed.
+    has_backlog: bool,
 }
 
 #[derive(Default)]
@@ -53,7 +66,15 @@ impl Network {
         for (sender, receiver) in [(one.clone(), other.clone()), (other, one)] {
             sender.socket.set_nonblocking(true)?;
             poll.add(sender.socket.as_raw_fd(), Actor::Pipe(self.pipes_created).to_token(), true, false)?;
-            let pipe = Pipe { sender, receiver, due_ns: None, unsent: Vec::new(), has_lost_output: false };
+            let pipe = Pipe {
+                sender,
+                receiver,
+                due_ns: None,
+                unsent: Vec::new(),
+                has_lost_output: false,
+                moved_ns: 0,
+                has_backlog: false,
+            };
             self.pipes.insert(self.pipes_created, pipe);
             self.pipes_created += 1;
         }
@@ -84,13 +105,39 @@ impl Network {
         })
     }
 
+    /// Stands in for the TCP statistics of a machine's socket, if its bandwidth is limited. Only then does a PONG wait.
+    pub(super) fn describe_activity(&self, socket: RawFd, now_ns: u64) -> Option<LinkActivity> {
+        if self.bytes_per_s.is_empty() {
+            return None;
+        }
+        // SAFETY: the caller keeps the descriptor open, and the stream is never dropped.
+        let socket = ManuallyDrop::new(unsafe { UnixStream::from_raw_fd(socket) });
+        let address = socket.peer_addr().ok()?;
+        let name = address.as_abstract_name()?;
+        let input = self.pipes.values().find(|pipe| pipe.receiver.has_name(name))?;
+        let output = self.pipes.values().find(|pipe| pipe.sender.has_name(name))?;
+        let machines = [input.sender.machine, input.receiver.machine];
+        if !machines.iter().any(|machine| self.bytes_per_s.contains_key(machine)) {
+            return None;
+        }
+        Some(LinkActivity {
+            since_input_ns: now_ns.saturating_sub(input.moved_ns),
+            since_backlog_moved_ns: output.has_backlog.then_some(now_ns.saturating_sub(output.moved_ns)),
+        })
+    }
+
     /// Passes on the sender's bytes, and then its close.
     pub(super) fn carry(&mut self, poll: &Poll, number: usize, now_ns: u64) -> io::Result<()> {
         let Some(pipe) = self.pipes.get_mut(&number) else { return Ok(()) };
         let limits = [pipe.sender.machine, pipe.receiver.machine].map(|machine| self.bytes_per_s.get(&machine));
         let bytes_per_s = limits.into_iter().flatten().min().map(|limit| limit.get());
-        match pipe.carry(bytes_per_s.map_or(CHUNK_BYTES, |limit| limit.div_ceil(SLICES_PER_S))) {
+        let bytes_max = bytes_per_s.map_or(CHUNK_BYTES, |limit| limit.div_ceil(SLICES_PER_S));
+        match pipe.carry(bytes_max) {
             Ok(Some(bytes)) => {
+                if bytes > 0 {
+                    pipe.moved_ns = now_ns;
+                    pipe.has_backlog = bytes as u64 >= bytes_max;
+                }
                 let busy_ns = bytes_per_s.map_or(0, |limit| bytes as u64 * 1_000_000_000 / limit);
                 let retry_ns = if pipe.unsent.is_empty() { 0 } else { RETRY_NS };
                 pipe.due_ns = Some(now_ns + busy_ns.max(retry_ns)).filter(|&due_ns| due_ns > now_ns);

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use natsfleet_core::collections::hash::Rng;
+use natsfleet_core::connections::LinkActivity;
 use natsfleet_driver::host::{DiskSize, FileChange, NextTurn, Simulator, Turns};
 use natsfleet_driver::steps::SharedThread;
 use natsfleet_driver::sys::{lock, Poll, Waker};
@@ -280,6 +281,13 @@ impl Simulator for Machines {
 
     fn fill_random(&self, bytes: &mut [u8]) {
         with_world(|world| bytes.fill_with(|| world.rng.next_u64() as u8));
+    }
+
+    fn link_activity(&self, socket: RawFd) -> Option<LinkActivity> {
+        with_world(|world| {
+            let now_ns = world.process().clock_ns;
+            world.network.describe_activity(socket, now_ns)
+        })
     }
 
     fn start_thread(&self, kind: SharedThread, turns: Box<dyn Turns>) -> usize {
