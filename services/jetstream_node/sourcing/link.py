@@ -47,7 +47,9 @@ ORIGINS_MAX: Final = 16
 STALL_TIMEOUT_S: Final = 9.0
 """How late a heartbeat may be."""
 STALL_TIMEOUT_MAX_S: Final = 160.0
-"""The timeout doubles up to this while consumers deliver nothing at all: on a slow link, one message can take longer."""
+"""The timeout doubles up to this while consumers deliver nothing at all, for a slow link that a probe does not cross."""
+PROBES_MAX: Final = 240
+"""A silent consumer is given up after so many probes without a response, which take about an hour."""
 GAP_DELAY_S: Final = 0.25
 """Delay before reconnecting, in which the origin learns that the previous subscription has ended."""
 BACKOFF_MIN_S: Final = 10.0
@@ -119,9 +121,10 @@ class Link:
         self._moved_to = ""
         """The identity of the origin at whose sequence the source was last put. Only a copied message records that."""
         self._gap = trio.Event()
+        self._probing = trio.CancelScope()
         self._retry = trio.Event()
         self._scope = trio.CancelScope()
-        self._presence = Presence(on_return=lambda: self._gap.set())
+        self._presence = Presence(on_return=lambda: self.on_gap(None))
         self._reached_s = -math.inf
         """When the origin first answered after its last return."""
 
@@ -133,6 +136,7 @@ class Link:
         """Reconnect, because the stream missed or rejected a message, or because the origin's history has changed."""
         self._change = change or self._change
         self._gap.set()
+        self._probing.cancel()
 
     @property
     def may_own_durable(self) -> bool:
@@ -370,7 +374,7 @@ class Link:
             while True:
                 with trio.move_on_after(timeout_s - idle_s):
                     await self._gap.wait()
-                state = await self._query_state()
+                state = await self._wait_behind_backlog(silence_max_s=timeout_s)
                 idle_s = state.active / _SECOND_NS
                 is_stalled = not 0 <= idle_s < timeout_s
                 has_delivered |= not is_stalled
@@ -383,6 +387,30 @@ class Link:
                     return state.error.description if state.error else ""
         finally:
             self._store.unsubscribe(subscriptions)
+
+    async def _wait_behind_backlog(self, *, silence_max_s: float) -> SourceView:
+        """Return the state, once a silent consumer has delivered or is known to have nothing on its way.
+
+        On a slow link, heartbeats wait behind large messages. The response to a probe waits there too, so it arrives
+        after them. Giving the consumer up earlier would discard those messages, and have them sent again.
+        """
+        state = await self._query_state()
+        if not self.origin.source.external.api:
+            return state  # A node of this cluster may answer the probe.
+        for attempt in range(PROBES_MAX):
+            is_silent = state.active / _SECOND_NS >= silence_max_s
+            if not is_silent or self._gap.is_set() or self._presence.is_absent:
+                break
+            timeout_s = REQUEST_TIMEOUTS_S[min(attempt, len(REQUEST_TIMEOUTS_S) - 1)]
+            is_answered = False
+            self._probing = trio.CancelScope()
+            with self._probing:
+                async with self.pacer.turn():
+                    is_answered = await self.origin.probe(timeout_s=timeout_s)
+            state = await self._query_state()
+            if is_answered:
+                break
+        return state
 
     async def _query_state(self) -> SourceView:
         source = self.origin.source

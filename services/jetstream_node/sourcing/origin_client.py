@@ -26,7 +26,7 @@ from natsfleet.jetstream_node.transport.requester import Requester, generate_tok
 from natsfleet.shared.engine.queries import SourceView
 from natsfleet.shared.net.jetstream import JetStreamApi, Reply
 from natsfleet.shared.wire.base62 import short_hash
-from natsfleet.shared.wire.copy_requests import CopyRequest
+from natsfleet.shared.wire.copy_requests import PROBE_BODY, CopyRequest
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo, Sequence
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError
@@ -129,6 +129,21 @@ class OriginClient:
         """Delete the durable consumer, if the origin has one."""
         await self._api(timeout_s).delete_consumer(self.source.name, self.consumer_name, needs_stream=False)
 
+    async def probe(self, *, timeout_s: float) -> bool:
+        """Send a request that changes nothing, and return whether there was a response, even "no responders".
+
+        It has the subject that opens the consumer, because imports and permissions may allow no other.
+        """
+        response = await self._requester.request_message(
+            self.account.number,
+            format_opening_subject(self.source, self.consumer_name),
+            PROBE_BODY,
+            headers=b"",
+            timeout_s=timeout_s,
+            inbox_scope=self._format_inbox_scope(),
+        )
+        return response is not None
+
     async def _resume(self, progress: SourceView, timeout_s: float) -> OriginConsumer:
         """Start at the time of the last copied message, which also finds new messages under reused sequences.
 
@@ -207,9 +222,11 @@ class OriginClient:
         return _Response(response.body, read_identity(response.headers, is_mirror=self.is_mirror))
 
     def _api(self, timeout_s: float) -> JetStreamApi:
+        return _OriginApi(self._requester, self, inbox_scope=self._format_inbox_scope(), timeout_s=timeout_s)
+
+    def _format_inbox_scope(self) -> str:
         consumer = self.source.consumer.name or self.consumer_name
-        scope = f"{self._domain or '_'}.{short_hash(self.account.name)}.{self.source.name}.{consumer}"
-        return _OriginApi(self._requester, self, inbox_scope=scope, timeout_s=timeout_s)
+        return f"{self._domain or '_'}.{short_hash(self.account.name)}.{self.source.name}.{consumer}"
 
 
 class _OriginApi(JetStreamApi):

@@ -21,7 +21,7 @@ from natsfleet.shared.engine.events import Delivery
 from natsfleet.shared.engine.messages import Message
 from natsfleet.shared.system.enrolment import SiteRecord
 from natsfleet.shared.telemetry.boundary import Boundary
-from natsfleet.shared.wire.copy_requests import parse_copy_request
+from natsfleet.shared.wire.copy_requests import PROBE_BODY, parse_copy_request
 from natsfleet.shared.wire.edge import MIRROR_API
 
 REQUESTS_MAX: Final = 16
@@ -78,10 +78,9 @@ class SiteMirrors:
         if site.requests < REQUESTS_MAX:
             site.requests += 1
             # One byte more than the limit is enough to have the request refused.
-            body, resumes_commands = (
-                message.payload[: REQUEST_BYTES_MAX + 1],
-                message.subject.startswith(_RESUME_COMMANDS),
-            )
+            body = message.payload[: REQUEST_BYTES_MAX + 1]
+            # A probe must not reset the consumer. It is refused like any other body that is no mirror's request.
+            resumes_commands = message.subject.startswith(_RESUME_COMMANDS) and body != PROBE_BODY
             asks_for_history = parse_copy_request(message.headers[:REQUEST_BYTES_MAX]) is not None
             request = _Request(message.sender, message.account, message.reply, body, resumes_commands, asks_for_history)
             self._nursery.start_soon(self._serve, site, request, name="site mirror")

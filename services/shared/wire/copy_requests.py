@@ -16,6 +16,8 @@ from msgspec import Struct
 
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
+PROBE_BODY: Final = b'["probe"]'
+"""Every server refuses a consumer request with this body and changes nothing. A copy sends it just to get a response."""
 _HISTORY_KEY: Final = "_nats.fleet.history"
 _REMOVALS_KEY: Final = "_nats.fleet.removals"
 _FULL_KEY: Final = "_nats.fleet.full"

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from natsfleet.shared.wire.copy_requests import PROBE_BODY
 from tests.cluster.leafnodes.test_hub_cluster import start_cluster
 from tests.kit.deployments import Deployment, deployment
 from tests.kit.eventually import consistently, eventually, pace
@@ -168,6 +169,24 @@ async def test_idle_site_sends_few_heartbeats(fleet: Deployment, tmp_path: Path,
             await consistently(is_quiet, for_s=3.5)
             await hub.create_stream("WORK", sources=[SOURCE | {"name": "JOBS"}])
             await hub.wait_for_messages("WORK", 1, within_s=5)
+
+
+@pytest.mark.mixed
+@pytest.mark.parametrize("kind", list(ServerKind), ids=lambda kind: kind.value)
+async def test_probe_is_answered_and_leaves_the_consumer_alone(tmp_path: Path, kind: ServerKind) -> None:
+    with deployment(kind, tmp_path) as sites:
+        sites.start("shop", sites.jetstream("shop"))
+        async with jetstream_client(sites["shop"]) as shop:
+            await shop.create_stream("EVENTS")
+            await shop.publish("EVENTS.a")
+            config = {"durable_name": "C", "ack_policy": "explicit"}
+            await shop.api("CONSUMER.CREATE.EVENTS.C", stream_name="EVENTS", config=config)
+            await shop.send("$JS.API.CONSUMER.MSG.NEXT.EVENTS.C", b"")
+            await shop.client.expect_message()
+            for action in ("CREATE", "RESET"):
+                response = await shop.request(f"$JS.API.CONSUMER.{action}.EVENTS.C", PROBE_BODY)
+                assert response.json()["error"]["code"] == 400
+            assert (await shop.api("CONSUMER.INFO.EVENTS.C"))["num_ack_pending"] == 1
 
 
 @pytest.mark.long

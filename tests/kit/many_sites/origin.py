@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+from natsfleet.shared.wire.copy_requests import PROBE_BODY
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.many_sites.frames import Frame, encode_leaf_message
 
@@ -76,6 +77,9 @@ class Origin:
             response: dict[str, Any] = {"success": True}
         elif ".API.CONSUMER.CREATE.EVENTS" not in request.subject:
             raise AssertionError(f"a simulated site cannot answer {request.subject}")
+        elif request.payload == PROBE_BODY:
+            error = {"code": 400, "err_code": ErrorCode.INVALID_JSON, "description": "invalid JSON"}
+            response = {"type": _RESPONSE_TYPE, "error": error}
         elif request.find_header(_IDENTITY) not in ("", self._identity):
             text = f"consumer's stream identity does not match: {self._identity}"
             response = {
