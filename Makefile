@@ -32,7 +32,7 @@ RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name '*.toml' \) -print) engine/Cargo.lock
 
-.PHONY: FORCE engine-simulators server up cluster wheel build stages test test-all test-docker test-pythons oracle faults simulate fuzz lint nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE engine-simulators server up cluster wheel build stages test test-all test-docker test-pythons oracle faults simulate fuzz lint docs docs-serve nats tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -175,6 +175,12 @@ fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node 
 
 lint: check-lint-prerequisites build ## Check formatting, lints, import contracts and repository rules
 	.ci/stages lint clippy
+
+docs: $(VENV)/.deps ## Build the manual into ./site
+	$(BIN)/python -m mkdocs build --strict
+
+docs-serve: $(VENV)/.deps ## Serve the manual with its search on 127.0.0.1:8000, and rebuild it after each change
+	@exec $(BIN)/python -m mkdocs serve
 
 nats: ## Build only the nats CLI, into .tools/bin. Needs Go
 	tests/interop/install nats

@@ -1,4 +1,4 @@
-"""Renders the commands of docs/reference.md from their argument parsers."""
+"""Renders the generated parts of the pages in docs/reference/commands from the commands' argument parsers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from importlib import import_module
 
 from reference_tables import render_table
 
-from natsfleet.cli.main import TOOLS, USAGE
+from natsfleet.cli.main import TOOLS
+from natsfleet.cli.usage import SERVER_SYNOPSIS, USAGE
 from natsfleet.shared.client.settings import add_connection_options
 from natsfleet.shared.process.command_line import EXIT_CODES
 
@@ -21,22 +22,22 @@ _CODE = re.compile(
 )
 
 
-def render_commands() -> dict[str, str]:
-    """Return the Markdown of each part, by its name."""
-    connection = argparse.ArgumentParser(add_help=False)
-    add_connection_options(connection, as_system_user=True)
-    entries = re.findall(r"^  (\S+)(.*\n(?:   .*\n)*)", USAGE, re.MULTILINE)
-    listing = "".join(f"{name}{rest}".replace("\n  ", "\n") for name, rest in entries if name not in MODULES)
-    return {
-        "commands without a parser": f"```text\n{listing}```",
-        "connection options": render_table(
-            HEADINGS, [row for action in connection._actions for row in _describe(connection, action)]
-        ),
-        **{f"command {name}": _render_command(name) for name in MODULES},
-    }
+def render_connection_options() -> dict[str, str]:
+    """Return the Markdown of each part of the page, by its name."""
+    parser = argparse.ArgumentParser(add_help=False)
+    add_connection_options(parser, as_system_user=True)
+    rows = [row for action in parser._actions for row in _describe(parser, action)]
+    return {"connection options": render_table(HEADINGS, rows)}
 
 
-def _render_command(name: str) -> str:
+def render_server() -> dict[str, str]:
+    """Return the part of the page of `server`, which has a help text in place of a parser."""
+    flags = USAGE.partition(SERVER_SYNOPSIS)[2].partition("Example:")[0].strip()
+    return {"server flags": f"```text\n{flags}\n```"}
+
+
+def render_command(name: str) -> dict[str, str]:
+    """Return the Markdown of each part of a command's page, by its name."""
     module = import_module(MODULES[name])
     parser: argparse.ArgumentParser = module.build_parser()
     actions = getattr(module, "build_action_parsers", dict)()
@@ -47,18 +48,34 @@ def _render_command(name: str) -> str:
     action_rows = {action: _list_rows(each) for action, each in actions.items()}
     first = next(iter(action_rows.values()), [])
     rows += [row for row in first if row not in rows and all(row in others for others in action_rows.values())]
-    shared = list(rows)
-    for action, each in actions.items():
-        rows.append((f"**`{_format_synopsis(action, each)}`**", _format_text(each.description or "")))
-        rows += [row for row in action_rows[action] if row not in shared]
+
+    blocks = _render_usage(name, parser, rows)
+    if any(_is_connection(group) for each in (parser, *actions.values()) for group in each._action_groups):
+        blocks.append("See also the [connection options](../connection-options.md).")
     exit_codes = " ".join((parser.epilog or "").rpartition("\n\n")[2].split())
-    text = f"`{_format_synopsis(f'natsfleet {name}', parser)}`: {_format_text(parser.description or '')}"
-    return f"{text}{'' if EXIT_CODES in exit_codes else f' {exit_codes}'}\n\n{render_table(HEADINGS, rows)}"
+    if EXIT_CODES not in exit_codes:
+        blocks.append(exit_codes)
+    for action, each in actions.items():
+        description = _format_text(each.description or "").removesuffix(".")
+        blocks += [f"### {name} {action}", f"{description[0].upper()}{description[1:]}."]
+        blocks += _render_usage(f"{name} {action}", each, [row for row in action_rows[action] if row not in rows])
+    return {"purpose": _format_text(parser.description or ""), "usage": "\n\n".join(blocks)}
+
+
+def _render_usage(name: str, parser: argparse.ArgumentParser, rows: list[tuple[str, str]]) -> list[str]:
+    blocks = [f"```text\nnatsfleet {_format_synopsis(name, parser)} [FLAGS]\n```"]
+    if rows:
+        blocks.append(render_table(HEADINGS, rows))
+    return blocks
+
+
+def _is_connection(group: argparse._ArgumentGroup) -> bool:
+    return (group.title or "").startswith("connection")
 
 
 def _list_rows(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:
-    """Return the rows of the arguments, except for those that the page describes once for all commands."""
-    groups = [group for group in parser._action_groups if not (group.title or "").startswith("connection")]
+    """Return the rows of the arguments, except for those that the reference describes once for all commands."""
+    groups = [group for group in parser._action_groups if not _is_connection(group)]
     arguments = [each for group in groups for each in group._group_actions if each.dest not in ("help", "json")]
     return [row for each in arguments for row in _describe(parser, each)]
 

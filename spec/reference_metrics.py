@@ -1,4 +1,4 @@
-"""Renders the tables of docs/metrics.md from the families that the monitor builds for a sample node."""
+"""Renders the tables of docs/reference/metrics.md from the families that the monitor builds for a sample node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders the options of docs/reference.md from the schema's tables and the declarations of their fields.
+"""Renders the options of docs/reference/options.md from the schema's tables and the declarations of their fields.
 
 The first paragraph of a field's docstring is its description. A constant of the schema's module that the docstring
 names in backquotes is replaced by its value, and the target of a link is a path from the repository's root.
@@ -124,7 +124,8 @@ def _format_description(option: Option, schema: ModuleType) -> str:
             raise ValueError(f"the docstring of {option.path[-1]} names {found[1]}, which {schema.__name__} lacks")
         return f"{value >> 10} KiB" if "_BYTES_" in found[1] and value % 1024 == 0 else f"{value:,}"
 
-    return re.sub(r"`([A-Z_]+_M(?:AX|IN))`", format_constant, option.field.description).replace("](docs/", "](")
+    text = re.sub(r"`([A-Z_]+_M(?:AX|IN))`", format_constant, option.field.description)
+    return text.replace("](docs/reference/", "](").replace("](docs/", "](../")
 
 
 def _format_reload(rule: ReloadRule) -> str:

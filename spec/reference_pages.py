@@ -6,19 +6,24 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from reference_commands import render_commands
+from reference_commands import MODULES, render_command, render_connection_options, render_server
 from reference_metrics import render_metrics
 from reference_options import render_options
 
+REFERENCE = Path("docs/reference")
 _PART = re.compile(r"^(<!-- generated: (.+) -->\n)(?s:.*?)^(<!-- end -->)$", re.MULTILINE)
 
 
 def render_pages(root: Path) -> dict[Path, str]:
     """Return the contents of the pages. Raise ValueError if the code lacks a description or a page lacks a part."""
     pages = {
-        Path("docs/reference.md"): render_commands() | render_options(),
-        Path("docs/metrics.md"): render_metrics(root),
+        REFERENCE / "commands/server.md": render_server(),
+        REFERENCE / "connection-options.md": render_connection_options(),
+        REFERENCE / "options.md": render_options(),
+        REFERENCE / "metrics.md": render_metrics(root),
     }
+    for name in MODULES:
+        pages[REFERENCE / f"commands/{name}.md"] = render_command(name)
     return {path: _fill(path, (root / path).read_text(encoding="utf-8"), parts) for path, parts in pages.items()}
 
 

@@ -1,4 +1,4 @@
-"""Starts natsfleet for an application's tests, and makes it fail. See `docs/testing-api.md`.
+"""Starts natsfleet for an application's tests, and makes it fail. See `docs/reference/testing-api.md`.
 
 The names in `__all__` are natsfleet's only public Python API. They are imported on first use, because every run of pytest
 loads this package with its plugin.

@@ -18,7 +18,8 @@ CODE_BLOCK: Final = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 
 def list_anchors(page: str) -> set[str]:
     headings = re.findall(r"^#+ (.+)$", CODE_BLOCK.sub("", page).lower(), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}
+    # Punctuation and the target of a link are no part of an anchor.
+    return {re.sub(r"\]\([^)]*\)|[^\w -]", "", heading).replace(" ", "-") for heading in headings}
 
 
 def find_broken_citations(source: str, anchors_by_page: Mapping[str, set[str]]) -> list[str]:

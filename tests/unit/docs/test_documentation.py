@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from natsfleet.cli.main import TOOLS
+from natsfleet.cli.main import TOOLS, USAGE
 from natsfleet.shared.config.options.node import FleetOptions
 from natsfleet.shared.config.schema.unsupported import UNSUPPORTED
 
@@ -45,8 +45,16 @@ def test_link_anchors_exist() -> None:
             assert anchor in anchors, f"{page.name} links to {target}#{anchor}"
 
 
-def read_section(heading: str) -> str:
-    return (ROOT / "docs/reference.md").read_text().partition(f"### {heading}\n")[2].partition("\n#")[0]
+def read_reference(name: str) -> str:
+    return (ROOT / f"docs/reference/{name}.md").read_text()
+
+
+def test_each_command_has_a_page_with_an_example() -> None:
+    names = set(re.findall(r"^  ([a-z_-]+) ", USAGE, re.MULTILINE))
+    assert {page.stem for page in (ROOT / "docs/reference/commands").glob("*.md")} == {*names, "README"}
+    for name in names:
+        assert f"```sh\nnatsfleet {name}" in read_reference(f"commands/{name}")
+        assert f"]({name}.md)" in read_reference("commands/README")
 
 
 @pytest.mark.parametrize("subcommand", [*TOOLS, "status", "store export"])
@@ -55,20 +63,20 @@ def test_reference_matches_help(subcommand: str) -> None:
     usage = read_help(*subcommand.split())
     assert "example:" in usage and "The exit code is" in usage
     assert "--json" in (read_help("edge", "list") if subcommand == "edge" else usage)
-    documented = read_section(subcommand.partition(" ")[0]) + read_section("Connection options")
+    documented = read_reference(f"commands/{subcommand.split()[0]}") + read_reference("connection-options")
     flags = {re.sub(r"^--(from|to)-(?!subject)", "--", flag) for flag in FLAG.findall(usage)}
     assert flags - {"--help", "--json"} <= set(FLAG.findall(documented))
 
 
 def test_reference_lists_fleet_options() -> None:
-    section = (ROOT / "docs/reference.md").read_text().partition("## The fleet block\n")[2].partition("\n#")[0]
+    section = read_reference("options").partition("## The fleet block\n")[2].partition("\n#")[0]
     keys = {field.removesuffix("_ns") for field in FleetOptions.__struct_fields__}
     assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == keys
 
 
 def test_metrics_page_has_each_metric_that_the_code_names() -> None:
     """The generator misses a metric if its collector does not run for spec/metrics_sample.json."""
-    page = (ROOT / "docs/metrics.md").read_text()
+    page = read_reference("metrics")
     rows = set(re.findall(r"^\| `(natsfleet_\w+)", page, re.MULTILINE))
     source = "".join(path.read_text() for path in (ROOT / "services/monitor/metrics").glob("*.py"))
     names = re.findall(r'"(natsfleet_[\w{}.]+)"', source)

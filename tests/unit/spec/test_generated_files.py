@@ -75,12 +75,13 @@ def test_reference_follows_the_code(tmp_path) -> None:
     replace_text(tmp_path / "services/monitor/metrics/native.py", '{"path": path}', '{"page": path}')
     result = generate(tmp_path, "--check")
     assert result.returncode == 1
-    assert [line.split()[0] for line in result.stderr.splitlines()] == ["docs/reference.md", "docs/metrics.md"]
+    outdated = [line.split()[0].removeprefix("docs/reference/") for line in result.stderr.splitlines()]
+    assert outdated == ["options.md", "metrics.md", "commands/rolling-upgrade.md"]
     assert generate(tmp_path).returncode == 0
-    reference = (tmp_path / "docs/reference.md").read_text()
-    assert re.search(r"`routers` \| number \| 3 \| yes \| .* up to 77\.", reference)
-    assert re.search(r"`--timeout SECONDS` .*default: 45", reference)
-    assert "`natsfleet_http_requests_total{page}`" in (tmp_path / "docs/metrics.md").read_text()
+    options, metrics, command = ((tmp_path / "docs/reference" / name).read_text() for name in outdated)
+    assert re.search(r"`routers` \| number \| 3 \| yes \| .* up to 77\.", options)
+    assert re.search(r"`--timeout DURATION` .*default: 45", command)
+    assert "`natsfleet_http_requests_total{page}`" in metrics
 
 
 def test_option_without_a_description_fails_the_check(tmp_path) -> None:

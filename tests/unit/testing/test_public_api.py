@@ -55,7 +55,7 @@ def test_excerpt_of_a_long_log_has_its_end(tmp_path):
 
 
 def test_reference_names_the_whole_api():
-    page = (REPOSITORY / "docs/testing-api.md").read_text()
+    page = (REPOSITORY / "docs/reference/testing-api.md").read_text()
     for name in testing.__all__:
         assert getattr(testing, name).__name__ == name
         assert f"`{name}" in page

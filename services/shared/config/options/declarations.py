@@ -84,7 +84,7 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     sites: Annotated[Mapping[str, SiteGrant], Option("sites", "edge.parse_sites")] = {}
     """The same for single sites."""
     streams: Annotated[tuple[SiteStream, ...], Option("streams", "site_streams.parse_streams")] = ()
-    """The template: [declarations](docs/reference.md#declared-streams) for every site, without `account`. A `mirror`
+    """The template: [declarations](docs/reference/declared-streams.md) for every site, without `account`. A `mirror`
     names a stream of the hub."""
     buckets: Annotated[tuple[SiteStream, ...], Option("buckets", "site_streams.parse_buckets")] = ()
     """The same for buckets. The whole template may have `TEMPLATE_BYTES_MAX` as JSON."""

@@ -197,11 +197,12 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     metrics_objects_max: Annotated[int, Option("metrics_objects_max", "fleet.parse_positive_count", Reload.SILENT)] = (
         METRICS_OBJECTS_MAX
     )
-    """How many objects of each kind [have series](docs/metrics.md#the-limit-on-series), besides those in trouble."""
+    """How many objects of each kind [have series](docs/reference/metrics.md#the-limit-on-series), besides those
+    in trouble."""
     otlp: Annotated[OtlpOptions | None, Option("otlp", "fleet.parse_otlp", Reload.BY_FIELD)] = None
     console: Annotated[ConsoleOptions, Option("console", "fleet.parse_console", Reload.BY_FIELD)] = ConsoleOptions()
     http_api: Annotated[HttpApiOptions | None, Option("http_api", "fleet.parse_http_api", Reload.OWN_RULE)] = None
-    """The listener of the [HTTP API](docs/http-api.md#options), with `listen`, `tls` and `allowed_origins`."""
+    """The listener of the [HTTP API](docs/reference/http-api.md#options), with `listen`, `tls` and `allowed_origins`."""
     trust_local_programs: Annotated[bool, Option("trust_local_programs", "boolean", Restart())] = False
     """Lets the monitor and the HTTP API [infer that a script of the server's user is
     local](docs/howto/expose-the-console.md#who-can-log-in). A forwarder of that user can pass for such a script."""
@@ -237,14 +238,14 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     streams: Annotated[
         "tuple[StreamDeclaration, ...]", Option("streams", "declarations.parse_streams", Reload.SILENT)
     ] = ()
-    """[Streams](docs/reference.md#declared-streams) that the server creates and updates."""
+    """[Streams](docs/reference/declared-streams.md) that the server creates and updates."""
     buckets: Annotated[
         "tuple[StreamDeclaration, ...]", Option("buckets", "declarations.parse_buckets", Reload.SILENT)
     ] = ()
     """Key-value buckets that the server creates and updates."""
     edge: Annotated["EdgeOptions | None", Option("edge", "fleet.parse_edge_or_false", Reload.SILENT)] = None
-    """The streams and rights of [enrolled edge sites](docs/reference.md#edge-sites). `false` withdraws the block of
-    an earlier file."""
+    """The streams and rights of [enrolled edge sites](docs/reference/options.md#edge-sites). `false` withdraws the
+    block of an earlier file."""
     template_file: Annotated[str, Option("template_file", "string", Reload.SILENT)] = ""
     """The included file in which an enrolled site keeps its hub's template. `edge join` sets it. With `""`, the site
     takes no later template."""

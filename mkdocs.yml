@@ -1,0 +1,150 @@
+# `make docs` builds the manual into ./site, and `make docs-serve` serves it. Every page must be in `nav`.
+site_name: natsfleet
+site_description: A NATS server that keeps what it acknowledges
+use_directory_urls: false
+exclude_docs: |
+  *.py
+  __pycache__/
+hooks: [docs/site/hooks.py]
+extra_css: [site/style.css]
+plugins: [search]
+
+theme:
+  name: material
+  font: false # The theme would load its fonts from another host.
+  features: [navigation.tabs, navigation.sections, navigation.indexes, navigation.footer, content.code.copy, search.highlight]
+  palette:
+    - { media: "(prefers-color-scheme: light)", scheme: default, primary: indigo }
+    - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo }
+
+markdown_extensions:
+  - toc: { permalink: true, toc_depth: 3 }
+  - sane_lists
+  - pymdownx.highlight
+  - pymdownx.superfences
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Start: README.md
+  - Tutorial: tutorial.md
+  - Guides:
+      - howto/README.md
+      - Set up:
+          - howto/install.md
+          - howto/containers.md
+          - howto/kubernetes.md
+          - howto/run-a-cluster.md
+          - howto/production.md
+          - howto/run-roles-separately.md
+          - howto/migrate.md
+      - Secure:
+          - howto/secure.md
+          - howto/certificates.md
+          - howto/identity-provider.md
+          - howto/run-with-operators.md
+          - howto/auth-callout.md
+          - howto/limits.md
+          - howto/permissions.md
+          - howto/restrict-stream-reads.md
+          - howto/encrypt-streams.md
+      - Watch:
+          - howto/console.md
+          - howto/expose-the-console.md
+          - howto/observe.md
+      - Change and upgrade:
+          - howto/change-a-cluster.md
+          - howto/upgrade.md
+          - howto/move-streams.md
+      - Back up and recover:
+          - howto/back-up-and-restore.md
+          - howto/disaster-recovery.md
+      - Connect sites and devices:
+          - howto/edge.md
+          - howto/retailer.md
+          - howto/manage-sites.md
+          - howto/networks.md
+          - howto/supercluster.md
+          - howto/reach-streams.md
+          - howto/mirrors-and-sources.md
+          - howto/mqtt.md
+      - Build applications:
+          - howto/http-api.md
+          - howto/choose-guarantees.md
+          - howto/order-by-key.md
+          - howto/dead-letters.md
+          - howto/schedule-messages.md
+          - howto/test-an-application.md
+  - Concepts:
+      - guarantees.md
+      - howto/planned-events.md
+      - howto/catch-up.md
+      - howto/file-systems.md
+      - performance.md
+  - Reference:
+      - reference/README.md
+      - Commands:
+          - reference/commands/README.md
+          - admin: reference/commands/admin.md
+          - backup: reference/commands/backup.md
+          - container: reference/commands/container.md
+          - edge: reference/commands/edge.md
+          - health: reference/commands/health.md
+          - http_api: reference/commands/http_api.md
+          - init: reference/commands/init.md
+          - jetstream_node: reference/commands/jetstream_node.md
+          - migrate: reference/commands/migrate.md
+          - monitor: reference/commands/monitor.md
+          - redrive: reference/commands/redrive.md
+          - resolver: reference/commands/resolver.md
+          - restore: reference/commands/restore.md
+          - rolling-upgrade: reference/commands/rolling-upgrade.md
+          - router: reference/commands/router.md
+          - secret: reference/commands/secret.md
+          - server: reference/commands/server.md
+          - status: reference/commands/status.md
+          - store: reference/commands/store.md
+          - token: reference/commands/token.md
+          - up: reference/commands/up.md
+          - version: reference/commands/version.md
+          - reference/connection-options.md
+          - reference/signals.md
+      - Configuration:
+          - reference/options.md
+          - reference/declared-streams.md
+          - reference/configuration-files.md
+          - reference/metadata-keys.md
+      - Monitoring:
+          - reference/metrics.md
+          - reference/monitoring-endpoints.md
+          - runbook.md
+      - APIs:
+          - reference/http-api.md
+          - reference/testing-api.md
+      - More:
+          - compatibility.md
+          - formats.md
+          - glossary.md
+  - Design:
+      - architecture.md
+      - design/roles.md
+      - design/messages.md
+      - design/raft.md
+      - design/storage.md
+      - design/copies.md
+      - design/scheduler.md
+      - design/identity.md
+      - design/site-settings.md
+      - design/operations.md
+      - design/http-api.md
+      - design/testing.md
+      - design/decisions.md
+      - dependencies.md
+  - Project:
+      - CHANGELOG.md
+      - CONTRIBUTING.md
+      - SECURITY.md
