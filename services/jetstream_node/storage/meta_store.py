@@ -120,6 +120,8 @@ class MetaStore:
         """While this is set, the writer thread owns the files."""
         self.write_error = ""
         """Why the last write of the checkpoint failed, if it did. The WAL or the leader still has what it lacks."""
+        self._snapshot_index = 0
+        """The index of the last snapshot from the leader. No further entries arrive until it has been written."""
         self._after_gap = range(0)
         self._on_change = on_change
         self._on_format = on_format
@@ -220,7 +222,7 @@ class MetaStore:
 
     def start_checkpoint(self) -> None:
         """Like `checkpoint`, but a slow or hung disk does not block the caller. The next `restore` completes it."""
-        if self._background is None and self._needs_checkpoint():
+        if self._background is None and (self._needs_checkpoint() or self._has_unwritten_snapshot()):
             state = self.machine.snapshot(format_min=self._file_format)
             written = self._writer.submit(self._write_copies, self._keys.encrypt(state))
             self._background = _BackgroundCheckpoint(self.machine.applied, state, written)
@@ -243,6 +245,10 @@ class MetaStore:
     def _needs_checkpoint(self) -> bool:
         is_outdated = self.machine.applied != self._checkpoint_index or bool(self.write_error and self.machine.applied)
         return is_outdated and not self._is_abandoned and self._can_checkpoint()
+
+    def _has_unwritten_snapshot(self) -> bool:
+        """Its write must not wait for `can_checkpoint`, because a replica's next step may wait for a later entry."""
+        return self._checkpoint_index < self._snapshot_index == self.machine.applied and not self._is_abandoned
 
     def _write(self, state: str) -> None:
         self._write_copies(self._keys.encrypt(state))
@@ -326,6 +332,7 @@ class MetaStore:
         before = self.machine.by_group
         self._file_format = self.machine.install(reader)
         self.machine.applied = index
+        self._snapshot_index = index
         after = self.machine.by_group
         # Deletions come first, because a stream that stays may have taken the name of a deleted one.
         for group in [*sorted(before.keys() - after.keys()), *sorted(after)]:
