@@ -46,9 +46,10 @@ def test_setting_that_the_server_has_adjusted_is_named():
     assert adjusted.is_warning and adjusted.outcome.endswith("Wait for an ack is 1s instead of 1m.")
 
 
-def test_each_kind_of_problem_has_a_runbook_page():
+def test_each_kind_of_problem_has_a_runbook_page_that_begins_with_commands():
     for kind in KINDS:
-        assert parse_entry(_read_entries()[kind]), kind
+        commands, *explanation = parse_entry(_read_entries()[kind])
+        assert commands.title == "Commands" and explanation, kind
 
 
 def test_page_is_self_contained_and_sets_csp():
