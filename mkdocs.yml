@@ -14,8 +14,12 @@ theme:
   font: false # The theme would load its fonts from another host.
   features: [navigation.tabs, navigation.sections, navigation.indexes, navigation.footer, content.code.copy, search.highlight]
   palette:
-    - { media: "(prefers-color-scheme: light)", scheme: default, primary: indigo }
-    - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo }
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: { icon: material/weather-night, name: Use dark colours }
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: { icon: material/weather-sunny, name: Use light colours }
 
 markdown_extensions:
   - toc: { permalink: true, toc_depth: 3 }
