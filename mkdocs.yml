@@ -48,9 +48,13 @@ nav:
           - howto/migrate.md
       - Secure:
           - howto/secure.md
+          - howto/replace-secrets.md
           - howto/certificates.md
+          - howto/ocsp.md
           - howto/identity-provider.md
+          - howto/stamp-publishers.md
           - howto/run-with-operators.md
+          - howto/account-server.md
           - howto/auth-callout.md
           - howto/limits.md
           - howto/permissions.md
@@ -70,12 +74,18 @@ nav:
       - Connect sites and devices:
           - howto/edge.md
           - howto/retailer.md
+          - howto/watch-sites.md
+          - howto/revoke-sites.md
+          - howto/site-template.md
           - howto/manage-sites.md
+          - howto/move-the-hub.md
+          - howto/other-leafnodes.md
           - howto/networks.md
           - howto/supercluster.md
           - howto/reach-streams.md
           - howto/mirrors-and-sources.md
           - howto/mqtt.md
+          - howto/mqtt-at-sites.md
       - Build applications:
           - howto/http-api.md
           - howto/choose-guarantees.md
@@ -88,6 +98,10 @@ nav:
       - howto/planned-events.md
       - howto/catch-up.md
       - howto/file-systems.md
+      - concepts/edge-sites.md
+      - concepts/mqtt.md
+      - concepts/permissions.md
+      - concepts/console-logins.md
       - performance.md
   - Reference:
       - reference/README.md

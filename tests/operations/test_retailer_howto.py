@@ -15,7 +15,7 @@ from tests.kit.ports import free_ports
 from tests.kit.servers import REPOSITORY, find_natsfleet, server_environment
 from tests.kit.tools import Tool, find_tool
 
-PORTS = ("4222", "8222", "7422", "4225", "8225", "1883")
+PORTS = ("4222", "8222", "7422", "4225", "8225", "8883")
 STOP_TIMEOUT_S = 30.0
 
 
@@ -24,7 +24,7 @@ def read_blocks() -> list[str]:
     page = (REPOSITORY / "docs/howto/retailer.md").read_text()
     ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
     page = re.sub("|".join(PORTS), lambda found: str(ports[found[0]]), page)
-    page = page.replace("hub.example.com", "localhost").replace("0.0.0.0", "127.0.0.1")
+    page = re.sub(r"\w+\.example\.com", "localhost", page).replace("0.0.0.0", "127.0.0.1")
     page = re.sub(r"port: (\d+)", r'listen: "127.0.0.1:\1"', page)
     return re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
 
@@ -75,7 +75,7 @@ async def test_retailer_is_set_up_from_nothing(tmp_path: Path) -> None:
     hub, shop = Machine(tmp_path / "hub"), Machine(tmp_path / "shop")
     with ExitStack() as servers:
         await hub.run(next(blocks))
-        (hub.folder / "hub.conf").write_text(next(blocks))
+        (hub.folder / "retail.conf").write_text(next(blocks))
         servers.enter_context(hub.serving(next(blocks)))
         await hub.wait_ready()
         hub.login = next(blocks)
@@ -86,6 +86,7 @@ async def test_retailer_is_set_up_from_nothing(tmp_path: Path) -> None:
         servers.enter_context(shop.serving(next(blocks)))
         await shop.wait_ready()
         shop.login = next(blocks)
+        await hub.wait_for(f"{next(blocks).strip()} | grep 'store7 *connected'")
 
         await shop.run(next(blocks))
         await hub.wait_for("nats stream get SALES 1")
@@ -102,4 +103,6 @@ async def test_retailer_is_set_up_from_nothing(tmp_path: Path) -> None:
         assert "SITE_store7" in await hub.run(next(blocks))
         received = re.findall(r"subj: (\S+)", await shop.run(next(blocks)))
         assert received == ["commands.site.store7.install", "commands.all.recall"]
+
+        assert re.search(r"store7 +revoked", await hub.run(next(blocks)))
     assert next(blocks, None) is None, "every block of the page has run"

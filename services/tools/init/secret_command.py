@@ -78,7 +78,9 @@ def _run(options: argparse.Namespace) -> SecretState:
         raise CommandError(f"{path / file} does not exist, so `natsfleet init` has not generated this secret there")
     hub = SecretsDirectory(path)
     if options.name == "system" and hub.has("operator.conf"):
-        raise CommandError("in operator mode the system user has a JWT; replace it with nsc (docs/howto/secure.md)")
+        raise CommandError(
+            "in operator mode the system user has a JWT; replace it with nsc (docs/howto/replace-secrets.md)"
+        )
     match options.step:
         case "stage" if hub.has(file + PREVIOUS):
             raise CommandError(f"the previous {options.name} secret is still accepted; retire it first")

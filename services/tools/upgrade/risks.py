@@ -72,9 +72,7 @@ def compare_summaries(running: Summary, wanted: Summary, *, needs_restart: bool)
             )
         )
     if _routes_log_in(running, running) and not (_routes_log_in(running, wanted) and _routes_log_in(wanted, running)):
-        text = (
-            "changed and unchanged nodes would refuse each other's routes; see Replace a secret in docs/howto/secure.md"
-        )
+        text = "changed and unchanged nodes would refuse each other's routes; see docs/howto/replace-secrets.md"
         risks.append(Risk("route_login", text))
     for kind, address in running["listeners"].items() if differs("listeners") else ():
         if (moved := wanted["listeners"].get(kind)) != address:

@@ -116,7 +116,7 @@ class SecretChange:
             if path.match("secrets/routes.conf"):
                 return str(path.parents[1])
         raise CommandError(
-            f"{node.handle} does not use the secrets of `natsfleet init`; docs/howto/secure.md tells how to replace your own"
+            f"{node.handle} does not use the secrets of `natsfleet init`; for your own, see docs/howto/replace-secrets.md"
         )
 
     def _check_restarts(self) -> None:

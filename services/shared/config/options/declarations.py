@@ -76,7 +76,7 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     """How much a site may store in each of its copies at the hub, or -1 for no limit. It reserves no storage. A copy
     that has a `max_bytes` follows that instead."""
     max_mqtt_bytes: Annotated[int, Option("max_mqtt_bytes", "edge.parse_copy_size")] = 256 << 20
-    """How much a site may [queue at the hub](docs/howto/mqtt.md#at-an-edge-site) for MQTT subscribers, and how much it
+    """How much a site may [queue at the hub](docs/howto/mqtt-at-sites.md) for MQTT subscribers, and how much it
     may retain there, or -1 for no limit."""
     grant: Annotated[SiteGrant, Group()] = SiteGrant()
     groups: Annotated[Mapping[str, SiteGrant], Option("groups", "edge.parse_groups")] = {}
@@ -91,8 +91,8 @@ class EdgeOptions(Struct, frozen=True, kw_only=True):
     objects: Annotated[tuple[SiteStream, ...], Option("objects", "site_streams.parse_objects")] = ()
     """The same for object stores. Each is a mirror of the hub's store of that name."""
     commands: Annotated[SiteCommands | None, Option("commands", "site_streams.parse_commands")] = None
-    """One such declaration for the stream of [commands](docs/howto/edge.md#send-commands), which wait for a site that
-    is away. `name` is `COMMANDS` and `prefix` is `commands`, unless it sets them."""
+    """One such declaration for the stream of [commands](docs/howto/site-template.md#send-commands), which wait for a
+    site that is away. `name` is `COMMANDS` and `prefix` is `commands`, unless it sets them."""
 
     @property
     def template(self) -> tuple[SiteStream, ...]:

@@ -205,13 +205,13 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """The listener of the [HTTP API](docs/reference/http-api.md#options), with `listen`, `tls` and `allowed_origins`."""
     trust_local_programs: Annotated[bool, Option("trust_local_programs", "boolean", Restart())] = False
     """Lets the monitor and the HTTP API [infer that a script of the server's user is
-    local](docs/howto/expose-the-console.md#who-can-log-in). A forwarder of that user can pass for such a script."""
+    local](docs/concepts/console-logins.md). A forwarder of that user can pass for such a script."""
     log_format: Annotated[str, Option("log_format", "fleet.parse_log_format", Restart())] = "text"
     """`json` writes each [log line](docs/howto/observe.md#logs) as an object."""
     account_server: Annotated[
         "AccountServerOptions | None", Option("account_server", "fleet.parse_account_server", Reload.OWN_RULE)
     ] = None
-    """An [HTTP listener](docs/howto/run-with-operators.md#serve-accounts-over-http) for account JWTs, with the API
+    """An [HTTP listener](docs/howto/account-server.md) for account JWTs, with the API
     of nats-account-server."""
     restrict_reads: Annotated[frozenset[str], Option("restrict_reads", "fleet.parse_names", Reload.SILENT)] = (
         frozenset()
@@ -222,7 +222,7 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
         frozenset()
     )
     """The accounts whose messages [name their verified
-    publisher](docs/howto/identity-provider.md#know-who-published-a-message): names, or public keys in operator mode."""
+    publisher](docs/howto/stamp-publishers.md): names, or public keys in operator mode."""
     backup_grant: Annotated[BackupGrant, Option("backup_grant", "fleet.parse_backup_grant", Reload.SILENT)] = "none"
     """`read` lets the system account [back up all
     accounts](docs/howto/back-up-and-restore.md#back-up-all-accounts-to-s3-encrypted), and `restore` also lets it
