@@ -40,10 +40,12 @@ nav:
       - howto/README.md
       - Set up:
           - howto/install.md
+          - howto/production-cluster.md
           - howto/containers.md
           - howto/kubernetes.md
           - howto/run-a-cluster.md
           - howto/production.md
+          - howto/file-systems.md
           - howto/run-roles-separately.md
           - howto/migrate.md
       - Secure:
@@ -64,6 +66,10 @@ nav:
           - howto/console.md
           - howto/expose-the-console.md
           - howto/observe.md
+          - howto/logs.md
+          - howto/diagnose.md
+          - howto/trace-messages.md
+          - howto/audit-the-api.md
       - Change and upgrade:
           - howto/change-a-cluster.md
           - howto/upgrade.md
@@ -95,9 +101,12 @@ nav:
           - howto/test-an-application.md
   - Concepts:
       - guarantees.md
-      - howto/planned-events.md
+      - concepts/planned-events.md
+      - concepts/offline-streams.md
+      - concepts/backups.md
+      - concepts/memory.md
+      - concepts/server-connections.md
       - howto/catch-up.md
-      - howto/file-systems.md
       - concepts/edge-sites.md
       - concepts/mqtt.md
       - concepts/permissions.md
@@ -130,6 +139,7 @@ nav:
           - up: reference/commands/up.md
           - version: reference/commands/version.md
           - reference/connection-options.md
+          - reference/backup-settings.md
           - reference/signals.md
       - Configuration:
           - reference/options.md

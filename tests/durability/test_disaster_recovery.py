@@ -106,7 +106,7 @@ async def test_last_node_resumes_only_after_rescue(fleet):
         for name in ("n2", "n3"):
             assert "'APP > ORDERS'" in await system.expect_api_error("SERVER.REMOVE", 10075, peer=name)
     for name in ("n2", "n3"):
-        assert '"success":true' in await run_procedure("Remove a dead node", cluster, DEAD_NODE=name)
+        assert '"success":true' in await run_procedure("Give up the messages of a dead node", cluster, DEAD_NODE=name)
     await cluster.check_serving()
     await cluster.wait_healthy()
     for name in ("n2", "n3"):

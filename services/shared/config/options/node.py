@@ -135,7 +135,7 @@ class OtlpOptions(Struct, frozen=True, kw_only=True):
 
     endpoint: Annotated[str, Option("endpoint", "fleet.parse_otlp_endpoint", Restart(style="quoted"))] = ""
     """The URL of the collector to which the monitor [exports
-    spans](docs/howto/observe.md#export-spans-to-opentelemetry)."""
+    spans](docs/howto/trace-messages.md#export-spans-to-opentelemetry)."""
     sampling: Annotated[int, Option("sampling", "fleet.parse_percentage", Restart())] = 100
     """The percentage of the sampled messages whose spans it exports."""
     headers: Annotated[Mapping[str, str], Option("headers", "fleet.parse_http_headers", Restart(style="digest"))] = (
@@ -158,7 +158,7 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Limit on all outbound buffers; 0 means a quarter of the memory. A router that reaches its share closes the
     connections whose backlog is at least the average, as slow consumers."""
     index_cache_bytes: Annotated[int, Option("index_cache_bytes", "fleet.parse_size_or_automatic", Restart())] = 0
-    """Limit on the [loaded indexes](docs/howto/containers.md#memory) of all file streams; 0 means a thirty-second of
+    """Limit on the [loaded indexes](docs/concepts/memory.md) of all file streams; 0 means a thirty-second of
     the memory, up to 64 MiB."""
     engine_threads: Annotated[int, Option("engine_threads", "fleet.parse_threads_or_automatic", Restart())] = 0
     """Threads per router, up to `ENGINE_THREADS_MAX`. One forwards and the rest do socket I/O. 0 means two, or one
@@ -168,7 +168,7 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     the usable cores or of the cgroup's quota, whichever is less, from 1 to 8."""
     long_step_ns: Annotated[int, Option("long_step", "fleet.parse_positive_duration", Restart())] = SECOND // 4
     """A step of a shared thread that uses this much CPU time is [logged and
-    counted](docs/howto/observe.md#long-steps)."""
+    counted](docs/howto/logs.md#long-steps)."""
     data_dir: Annotated[str, Option("data_dir", "string", Restart())] = ""
     """Holds the readiness files in `run/`, which otherwise go under `TMPDIR`. With `up`, it defaults to `./data`.
     It is the default `store_dir`, unless only the store in `TMPDIR` has had streams: that one is used, with a warning, until
@@ -207,7 +207,7 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Lets the monitor and the HTTP API [infer that a script of the server's user is
     local](docs/concepts/console-logins.md). A forwarder of that user can pass for such a script."""
     log_format: Annotated[str, Option("log_format", "fleet.parse_log_format", Restart())] = "text"
-    """`json` writes each [log line](docs/howto/observe.md#logs) as an object."""
+    """`json` writes each [log line](docs/howto/logs.md#log-as-json) as an object."""
     account_server: Annotated[
         "AccountServerOptions | None", Option("account_server", "fleet.parse_account_server", Reload.OWN_RULE)
     ] = None
