@@ -59,6 +59,7 @@ nav:
           - howto/account-server.md
           - howto/auth-callout.md
           - howto/limits.md
+          - howto/rate-limits.md
           - howto/permissions.md
           - howto/restrict-stream-reads.md
           - howto/encrypt-streams.md
@@ -74,6 +75,7 @@ nav:
           - howto/change-a-cluster.md
           - howto/upgrade.md
           - howto/move-streams.md
+          - howto/purge-an-account.md
       - Back up and recover:
           - howto/back-up-and-restore.md
           - howto/disaster-recovery.md
@@ -90,6 +92,7 @@ nav:
           - howto/supercluster.md
           - howto/reach-streams.md
           - howto/mirrors-and-sources.md
+          - howto/mirror-a-bucket.md
           - howto/mqtt.md
           - howto/mqtt-at-sites.md
       - Build applications:
@@ -101,12 +104,18 @@ nav:
           - howto/test-an-application.md
   - Concepts:
       - guarantees.md
+      - concepts/guarantees-in-detail.md
+      - concepts/reads.md
+      - concepts/clocks.md
+      - concepts/secure-deletes.md
+      - concepts/lost-tails.md
+      - concepts/api-load.md
       - concepts/planned-events.md
       - concepts/offline-streams.md
       - concepts/backups.md
       - concepts/memory.md
       - concepts/server-connections.md
-      - howto/catch-up.md
+      - concepts/catch-up.md
       - concepts/edge-sites.md
       - concepts/mqtt.md
       - concepts/permissions.md
@@ -153,8 +162,13 @@ nav:
       - APIs:
           - reference/http-api.md
           - reference/testing-api.md
-      - More:
+      - Compatibility:
           - compatibility.md
+          - compatibility/jetstream.md
+          - compatibility/security.md
+          - compatibility/connections.md
+          - compatibility/operations.md
+      - More:
           - formats.md
           - glossary.md
   - Design:

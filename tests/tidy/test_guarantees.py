@@ -1,4 +1,4 @@
-"""Check that the page of guarantees and the table of MQTT statements name the tests correctly."""
+"""Check that the tables of guarantees and of MQTT statements name the tests correctly."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from typing import Final
 
 from tests.tidy.repository import paths, text
 
-PAGE: Final = text("docs/guarantees.md")
-ROWS: Final = [line.split("|")[1:-1] for line in PAGE.splitlines() if line.startswith("| ") and "| Name |" not in line]
+PAGES: Final = ("docs/concepts/guarantees-in-detail.md", "docs/concepts/clocks.md")
+TABLE: Final = text("tests/README.md").partition("\n## The tests of the guarantees\n")[2].partition("\n## ")[0]
+ROWS: Final = re.findall(r"^\| (?!Guarantee )(.+?) \| (J\d+)? ?\| (.*) \|$", TABLE, re.MULTILINE)
+"""The name, the label and the tests of each guarantee."""
 
 
 def list_tests() -> set[str]:
@@ -17,12 +19,18 @@ def list_tests() -> set[str]:
     return {*re.findall(r"def (test_\w+)\(", python), *re.findall(r"#\[test\]\s+fn (\w+)\(", rust)}
 
 
+def test_every_guarantee_has_a_row() -> None:
+    stated = [name for page in PAGES for name in re.findall(r"^- \*\*(.+?)\.\*\*", text(page), re.MULTILINE)]
+    assert stated
+    assert sorted(stated) == sorted(name for name, _, _ in ROWS)
+
+
 def test_every_guarantee_names_tests_that_exist() -> None:
     tests = list_tests()
     for name, _, cited in ROWS:
         names = set(re.findall(r"`(\w+)`", cited))
-        assert names, f"{name.strip()} names no test"
-        assert names <= tests, f"{name.strip()} names unknown tests: {sorted(names - tests)}"
+        assert names, f"{name} names no test"
+        assert names <= tests, f"{name} names unknown tests: {sorted(names - tests)}"
 
 
 def test_every_mqtt_statement_names_tests_that_exist() -> None:
@@ -32,5 +40,5 @@ def test_every_mqtt_statement_names_tests_that_exist() -> None:
 
 def test_every_numbered_test_has_its_guarantee() -> None:
     numbered = {f"J{match[1]}" for name in list_tests() if (match := re.match(r"test_j(\d+)_", name))}
-    stated = {match[1] for row in ROWS if (match := re.match(r" (J\d+): ", row[0]))}
+    stated = {label for _, label, _ in ROWS if label}
     assert numbered == stated

@@ -1,4 +1,4 @@
-"""Runs the configuration and the commands for rates in docs/howto/limits.md."""
+"""Runs the configuration and the commands of docs/howto/rate-limits.md."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.kit.servers import REPOSITORY, ServerKind, running_server
 from tests.kit.tenants import is_admitted
 from tests.kit.tools import find_tool
 
-PAGE = (REPOSITORY / "docs/howto/limits.md").read_text()
+PAGE = (REPOSITORY / "docs/howto/rate-limits.md").read_text()
 
 
 def block(section: str, language: str) -> str:
@@ -32,12 +32,12 @@ async def run_script(script: str, home: Path, **variables: str) -> str:
 
 
 async def test_configured_limits(login, tmp_path):
-    config = block("Publish rates", "text")
+    config = block("Set a rate", "text")
     async with running_server(ServerKind.NATSFLEET, config=config, monitoring=True) as server:
         subscriber = await login(server, **{"user": "web", "pass": "change-me"})
         await subscriber.subscribe("orders.new")
         started = time.monotonic()
-        await run_script(block("Publish rates", "sh"), tmp_path, NATS_URL=f"127.0.0.1:{server.client_port}")
+        await run_script(block("Set a rate", "sh"), tmp_path, NATS_URL=f"127.0.0.1:{server.client_port}")
         for _ in range(200):
             assert (await subscriber.expect_message(WAIT_S)).payload == b"hello"
         assert time.monotonic() - started >= shortest_s(200, per_s=100)

@@ -1,4 +1,4 @@
-"""The differences that are intended. `docs/compatibility.md` lists each."""
+"""The differences that are intended. `docs/compatibility/jetstream.md` lists each."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The accepted differences from nats-server. Every other difference is a finding.
 
-`docs/compatibility.md` describes them for users. These are not generated at all:
+`docs/compatibility/jetstream.md` describes them for users. These are not generated at all:
 
 - An update to `"republish": {}`. nats-server accepts it and then stores each message endlessly; natsfleet rejects it.
 - `Nats-Expected-Last-Msg-Id` on a cluster. nats-server treats a mismatch as a write error and the stream stops responding.

@@ -1,4 +1,4 @@
-"""The differences in which nats-server is wrong. docs/compatibility.md lists each."""
+"""The differences in which nats-server is wrong. docs/compatibility/connections.md lists each."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """What a secure delete does once its stream has removed the message: it erases the MQTT copies, and waits for the files.
 
-See `docs/formats.md#what-a-secure-delete-removes`.
+See `docs/concepts/secure-deletes.md`.
 """
 
 from __future__ import annotations
