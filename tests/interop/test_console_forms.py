@@ -16,6 +16,12 @@ from tests.kit.tools import Tool
 DAY_NS = 86_400 * 10**9
 TARGET = {"natsfleet.dead_letter.stream": "DEAD"}
 LONG_NAME = "A_STREAM_WHOSE_NAME_IS_FAR_TOO_LONG_FOR_THE_SCREEN_OF_A_PHONE_OR_FOR_A_COLUMN"
+ADDRESSES_BROKEN_INSIDE = """[...document.querySelectorAll("[data-label=Address]")].flatMap((cell) => [...cell.childNodes])
+    .filter((part) => {
+        const range = new Range();
+        range.selectNodeContents(part);
+        return range.getClientRects().length > 1;
+    }).map((part) => part.textContent)"""
 
 
 async def texts(console: ClusterConsole, selector: str) -> list[str]:
@@ -248,6 +254,10 @@ async def system_login_and_widths(console: ClusterConsole, folder) -> None:
         for label in ("Connections", "Streams", "Servers", "Accounts", "Storage"):
             await console.click(label, "header")
             assert await console.page.evaluate(cut_off) == [], label
+        await console.click("Connections", "header")
+        assert await console.page.evaluate(ADDRESSES_BROKEN_INSIDE) == []
+        await console.click("Buckets", "header")
+        assert await texts(console, ".Tools button") == ["Log in"]
     await console.visit("streams", width=390)
     await console.sees(LONG_NAME)
     rights = "[...document.querySelectorAll('tbody td')].map((it) => it.getBoundingClientRect().right)"

@@ -247,6 +247,8 @@ async def figures_are_unknown_without_a_quorum(console):
     await sees_updated(console, "n1\thas no quorum", "[aria-label=Servers]")
     assert "Connections\nunknown (at least" in await console.text("[aria-label=Totals]")
     await save_screenshot(console, "overview-without-quorum")
+    await go_to(console, "?page=servers")
+    await sees_updated(console, "Node n2 is down", "[aria-label=Problems]")
     await go_to(console, f"?page=stream&account={console.account}&stream=S")
     await sees_updated(console, "its consumers are unknown", "[aria-label=Consumers]")
     await console.sees("Messages\nunknown", "[aria-label=State]")

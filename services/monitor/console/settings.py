@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
 
 from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.operations.names import check_filter
 from natsfleet.shared.problems.formatting import format_bytes
 from natsfleet.shared.subjects.tokens import is_valid_subject
 from natsfleet.shared.wire.buckets import StreamKind, classify_config
@@ -59,6 +60,13 @@ def parse_ttl(text: str) -> int | None:
     if not ttl_ns or ttl_ns % SECOND_NS:
         raise CommandError(f"{text!r} is not a time to live, which is at least 1s and has whole seconds")
     return ttl_ns
+
+
+def check_one_filter(text: str) -> str:
+    """Like `check_filter`, but raise CommandError for a text that other fields would read as several subjects."""
+    if len(parse_field(parse_list, text)) > 1:
+        raise CommandError(f"{text!r} is a list; give one at a time, which may have * or >")
+    return check_filter(text)
 
 
 def _parse_subjects(text: str) -> list[str]:
@@ -123,7 +131,7 @@ class Setting(NamedTuple):
     def parse(self, text: str) -> int | str | list[str]:
         """Raise CommandError."""
         if self.number is not None:
-            if not text or (self.empty == _NO_LIMIT and text == "-1"):
+            if not text or (self.empty == _NO_LIMIT and text.lower() in ("-1", _NO_LIMIT)):
                 return self.number.unlimited
             return parse_field(self.number.parse, text) or self.number.unlimited
         if self.choices:

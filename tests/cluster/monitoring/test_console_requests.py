@@ -302,3 +302,61 @@ async def test_odd_fields_get_an_answer_and_forge_no_line_of_the_log(console, js
 
     await eventually(is_logged)
     assert "\n[1] forged" not in fleet["n1"].log_text()
+
+
+async def test_ttl_that_the_bucket_would_not_keep_is_refused(console, js):
+    await console.ask("create_stream", kind="keys", name="b", settings={"max_age": "1h"}, confirmed=True)
+    new_key = {"stream": "KV_b", "key": "k", "revision": 0, "confirmed": True}
+    assert "removes every key after 1 hour" in await console.refusal("put_key", ttl="2h", **new_key)
+    await console.ask("put_key", stream="KV_b", key="kept", revision=0, ttl="never", confirmed=True)
+    await console.ask("put_key", ttl="1h", **new_key)
+    await console.ask("update_stream", stream="KV_b", settings={"max_age": "1s"}, confirmed=True)
+
+    async def has_only_the_lasting_key():
+        return [each["key"] for each in (await console.ask("read_keys", stream="KV_b"))["messages"]] == ["kept"]
+
+    await eventually(has_only_the_lasting_key)
+
+    await js.create_stream("KV_plain", subjects=["$KV.plain.>"], max_msgs_per_subject=5)
+    await js.publish("$KV.plain.k")
+    refusal = await console.refusal("put_key", stream="KV_plain", key="k", revision=1, ttl="1h", preview=True)
+    assert "does not allow a time to live" in refusal
+
+
+async def test_stream_keeps_a_subject_unless_it_has_an_origin(console, js):
+    await js.create_stream("S", max_msgs=5)
+    await js.create_stream("ALL", sources=[{"name": "S"}])
+    no_subjects = {"settings": {"subjects": ""}, "confirmed": True}
+    assert "needs at least one" in await console.refusal("update_stream", stream="S", **no_subjects)
+    await console.ask("update_stream", stream="ALL", **no_subjects)
+    await console.ask("update_stream", stream="S", settings={"max_msgs": "no limit"}, confirmed=True)
+    config = (await js.api("STREAM.INFO.S"))["config"]
+    assert (config["subjects"], config["max_msgs"]) == (["S.>"], -1)
+
+
+async def test_list_is_not_taken_for_one_subject(console, js):
+    await js.create_stream("S")
+    for action in ("purge", "redrive_all"):
+        for step in ("preview", "confirmed"):
+            refusal = await console.refusal(action, stream="S", subject="S.a,S.b", **{step: True})
+            assert "one at a time" in refusal
+
+
+async def test_filter_beside_the_subjects_of_the_stream_gets_a_warning(console, js):
+    await js.create_stream("S")
+    await js.create_stream("ALL", sources=[{"name": "S"}])
+
+    async def create(stream, name, filters):
+        settings = {"filter_subjects": filters}
+        return await console.ask("create_consumer", stream=stream, consumer=name, settings=settings, confirmed=True)
+
+    outcome = await create("S", "typo", "S.a, Z.b")
+    assert outcome["is_warning"]
+    assert "S does not listen on Z.b, but only on S.>" in outcome["outcome"]
+    assert "is_warning" not in await create("S", "right", "*.a")
+    assert "is_warning" not in await create("ALL", "sourced", "S.a")
+
+
+async def test_charts_of_a_server_are_named_for_all_its_roles(fleet, console):
+    sections = await load_page(fleet["n1"], "server", server="n1")
+    assert {"CPU of all roles", "Memory of all roles"} <= sections.keys()

@@ -97,8 +97,13 @@ const runAction = async (action, account, onDone, onError) => {
 const renderTools = (tools, refresh, current) => {
   if (whyNoLogin) return [html("p", { class: "muted" }, whyNoLogin)];
   const ofAccount = tools.account ? `a user of account ${tools.account_name || tools.account}` : "a user of the system account";
-  const who = tools.is_for_any_account ? "a login" : ofAccount;
-  const fits = () => (tools.account ? tools.account === session.account : tools.is_for_any_account || session.is_system);
+  const ofAnyAccount = session ? "a user of an account with JetStream" : "a login";
+  const who = tools.is_for_any_account ? ofAnyAccount : ofAccount;
+  const fits = () => {
+    if (tools.account) return tools.account === session.account;
+    // The system account cannot have streams.
+    return tools.is_for_any_account ? !session.is_system : session.is_system;
+  };
   if (!session || !fits()) {
     const state = session ? `You are logged in to account ${session.account_name}. ` : "";
     return [html("div", { class: "controls" }, html("span", { class: "muted" }, `${state}This needs ${who}.`), button("Log in", logIn))];

@@ -78,7 +78,7 @@ const SEARCH_FIELDS = {
 };
 
 // Browses the messages of a stream, or the keys or objects of a bucket. `act` confirms and sends a change.
-const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnly, allows_deletes: allowsDeletes }, act, report) => {
+const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnly, allows_deletes: allowsDeletes, allows_ttl: allowsTtl }, act, report) => {
   const hasSequences = kind === "messages";
   const list = html("ol", { class: "messages" }), state = html("p", { class: "muted", role: "status" });
   // `place` is the position of the shown page in a request, and `earlier` holds those of the pages of names before it.
@@ -115,8 +115,8 @@ const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnl
       const fields = [
         { name: "payload", label: "Value", value: payload, is_long: true },
         { name: "encoding", label: "The text above is", value: encoding, choices: ENCODINGS },
-        { name: "ttl", label: "Time to live, from now", value: ttl, hint: "that of the bucket", syntax: "ttl" },
       ];
+      if (allowsTtl) fields.push({ name: "ttl", label: "Time to live, from now", value: ttl, hint: "that of the bucket", syntax: "ttl" });
       act({ label: "Save", question: `Replace the value of ${key}?`, request: { action: "put_key", ...request, revision: newest.seq }, fields });
     };
     const showHistory = async () => {

@@ -3,6 +3,7 @@
 const SEARCH_DELAY_MS = 250;
 const LABEL_CHARS_MAX = 12;
 const UNWRAPPED_CHARS_MAX = 12;
+const IPV4_WITH_PORT = /^(\d{1,3}(?:\.\d{1,3}){3}:)(\d{1,5})$/;
 
 const withParameters = (changes) => {
   const parameters = new URLSearchParams(location.search);
@@ -43,6 +44,9 @@ const renderTable = ({ title, columns, rows, empty, paging, more }) => {
   const cell = (row) => (column, at) => {
     const value = row[at] ?? "";
     const attributes = { scope: !at && "row", class: column.is_number && "number", "data-label": column.title };
+    // An address may wrap only before its port.
+    const address = at > 0 && typeof value === "string" && IPV4_WITH_PORT.exec(value);
+    if (address) return html("td", attributes, address[1], html("wbr", {}), address[2]);
     const mayWrap = (value.text ?? value).length > UNWRAPPED_CHARS_MAX;
     return html(at ? "td" : "th", { ...attributes, "data-wraps": mayWrap }, renderValue(value));
   };

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 
@@ -14,6 +14,7 @@ from natsfleet.monitor.console.settings import DEAD_LETTER_STREAM, parse_field, 
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import ApiError, JetStream
 from natsfleet.shared.net.jetstream import ConsumerInfo
+from natsfleet.shared.subjects.tokens import overlap
 from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.jetstream_values import CAUSES_KEY, TARGET_KEY
 from natsfleet.shared.wire.plurals import counted
@@ -36,6 +37,29 @@ async def _set_letter_target(api: JetStream, config: JsonObject, target: str) ->
         if await api.find_stream(check_name(target)) is None:
             raise CommandError(f"there is no stream {target} for the dead letters; create it first")
     return metadata | {TARGET_KEY: target}
+
+
+async def _describe_stray_filters(api: JetStream, stream: str, filters: Sequence[str]) -> str:
+    """Name the filters that match none of the stream's subjects, or return an empty string.
+
+    They are not refused, because dead letters and older messages can have other subjects.
+    """
+    if not filters:
+        return ""
+    try:
+        info = await api.stream(stream)
+    except CommandError:  # The user need not be allowed to see it.
+        return ""
+    if info.has_origin or info.config.get("subject_transform"):
+        return ""
+    subjects = info.config.get("subjects") or []
+    stray = list[str]()
+    for each in filters:
+        if not any(overlap(each, subject) for subject in subjects):
+            stray.append(each)
+    if not stray:
+        return ""
+    return f"{stream} does not listen on {' or '.join(stray)}, but only on {' '.join(subjects)}"
 
 
 class _ConsumerChange(Change, frozen=True):
@@ -78,7 +102,11 @@ class _ConsumerChange(Change, frozen=True):
         success = (
             f"{self.consumer} now exists with these settings." if is_new else "The server has applied the settings."
         )
-        return report_applied("consumer", success, wanted=new, stored=response.config)
+        outcome = report_applied("consumer", success, wanted=new, stored=response.config)
+        stray = await _describe_stray_filters(api, self.stream, filters or [])
+        if stray:
+            return Outcome(f"{outcome.outcome} Check its filter: {stray}", is_warning=True)
+        return outcome
 
 
 class CreateConsumer(_ConsumerChange, frozen=True, tag="create_consumer"):

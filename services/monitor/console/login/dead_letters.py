@@ -9,7 +9,8 @@ from msgspec import Meta
 from natsfleet.monitor.console.login.bystanders import find_other_readers, join_names
 from natsfleet.monitor.console.login.letter_counts import FAILURES_MAX, LetterCount, select_letters
 from natsfleet.monitor.console.login.payloads import printable
-from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, explain
+from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_name, explain
+from natsfleet.monitor.console.settings import check_one_filter
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import ApiError, JetStream
 from natsfleet.shared.client.redrive.letters import Selection, get_message
@@ -116,7 +117,7 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
 
     def _select(self, first_seq: int, last_seq: int) -> Selection:
         return select_letters(
-            subject=check_filter(self.subject),
+            subject=check_one_filter(self.subject),
             origin=self.origin,
             consumer=self.consumer,
             first_seq=first_seq,
@@ -124,7 +125,7 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
         )
 
     async def run(self, api: JetStream) -> Outcome:
-        subject, sent, skipped = check_filter(self.subject), self.sent, self.skipped
+        subject, sent, skipped = check_one_filter(self.subject), self.sent, self.skipped
         end = self.last_seq or (await api.stream(check_name(self.stream))).state.last_seq
         first = await get_message(api, check_name(self.stream), seq=self.first_seq, next_by_subj=subject)
         last, why = min(first.seq + STEP_SEQUENCES - 1, end) if first else end, ""

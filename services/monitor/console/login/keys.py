@@ -37,6 +37,7 @@ from natsfleet.shared.problems.formatting import format_bytes
 from natsfleet.shared.subjects.tokens import is_valid_literal_subject
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire.times import format_go_duration
+from natsfleet.shared.wire.typed_values import spell_duration
 
 _TTL: Final = "Nats-TTL"
 _SERVER_HEADER_PREFIXES: Final = (
@@ -226,6 +227,24 @@ class PutKey(_KeyChange, frozen=True, tag="put_key"):
         ttl_ns = parse_ttl(wanted)
         return "never" if ttl_ns is None else format_go_duration(ttl_ns)
 
+    async def _check_ttl(self, api: JetStream) -> None:
+        """The server takes a TTL above the bucket's maximum age, and removes the key at that age."""
+        wanted = (self.ttl or "").strip()
+        if not wanted:
+            return
+        config = (await api.stream(check_name(self.stream))).config
+        if not config.get("allow_msg_ttl"):
+            raise CommandError("this bucket does not allow a time to live for a single key")
+        max_age_ns = config.get("max_age", 0)
+        if not max_age_ns:
+            return
+        ttl_ns = parse_ttl(wanted)
+        if ttl_ns is not None and ttl_ns > max_age_ns:
+            raise CommandError(
+                f"this bucket removes every key after {spell_duration(max_age_ns)}; "
+                "give a time to live that is no longer, or never"
+            )
+
     async def _drops_history(self, api: JetStream, last: StoredMessage | None) -> bool:
         """An earlier revision that outlives this one would become the key's value again."""
         if last is None or is_marker(last) or self._choose_ttl(_ttl_of(last)) in ("", "never", _ttl_of(last)):
@@ -233,6 +252,7 @@ class PutKey(_KeyChange, frozen=True, tag="put_key"):
         return (await api.stream(self.stream)).config.get("max_msgs_per_subject") != 1
 
     async def assess(self, api: JetStream) -> Impact | None:
+        await self._check_ttl(api)
         if not (self.ttl and self.revision and await self._drops_history(api, await self._last(api))):
             return None
         return Impact(
@@ -240,6 +260,7 @@ class PutKey(_KeyChange, frozen=True, tag="put_key"):
         )
 
     async def run(self, api: JetStream) -> Outcome:
+        await self._check_ttl(api)
         data, last = to_bytes(self.payload, self.encoding), await self._last(api)
         revision, headers, ttl = self.revision, list[str](), ""
         if last is not None and not is_marker(last):

@@ -10,8 +10,8 @@ from natsfleet.monitor.console.login.applied import report_applied
 from natsfleet.monitor.console.login.bystanders import find_letter_senders, join_names
 from natsfleet.monitor.console.login.keys import read_subjects
 from natsfleet.monitor.console.login.messages import find_seq_at
-from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_filter, check_name, send_once
-from natsfleet.monitor.console.settings import display_name, parse_settings
+from natsfleet.monitor.console.login.requests import Change, Count, Impact, Outcome, check_name, send_once
+from natsfleet.monitor.console.settings import check_one_filter, display_name, parse_settings
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
 from natsfleet.shared.net.jetstream import StreamInfo, StreamState
@@ -50,7 +50,7 @@ def _check_history(kind: StreamKind, config: JsonObject) -> None:
 
 async def _count_messages(api: JetStream, info: StreamInfo, subject: str, noun: str) -> str:
     """Return how many messages a stream has on a subject, such as `2 messages`."""
-    if check_filter(subject) == ">":
+    if check_one_filter(subject) == ">":
         return counted(info.state.messages, noun)
     page = await read_subjects(api, info.name, subject)
     count, unlisted = sum(page.state.subjects.values()), page.total - len(page.state.subjects)
@@ -123,6 +123,8 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
         kind = classify_config(info.config)
         new = parse_settings(kind, self.settings)
         _check_history(kind, new)
+        if new.get("subjects") == [] and not info.has_origin:  # The server would make its name the only subject.
+            raise CommandError("Subjects: a stream without a mirror or sources needs at least one; nothing was changed")
         config = info.config | new
         if "duplicate_window" not in new and 0 < config.get("max_age", 0) < config.get("duplicate_window", 0):
             config["duplicate_window"] = config["max_age"]  # The server refuses a longer one.
@@ -186,7 +188,7 @@ class Purge(Change, frozen=True, tag="purge"):
         return Impact(f"This removes {count} {extent} for good.", display_name(info.config), fields)
 
     async def run(self, api: JetStream) -> Outcome:
-        check_filter(self._filter)
+        check_one_filter(self._filter)
         try:
             purged = await self._purge(api)
         except ApiError as error:

@@ -40,8 +40,8 @@ BYTES: Final = Metric(
 )
 CONNECTIONS: Final = Metric("Connections", [Line("connections", "clients")])
 STORAGE: Final = Metric("Streams on disk", [Line("storage", "all replicas")], format_bytes)
-CPU: Final = Metric("CPU of the router", [Line("cpu", "percent of a core")])
-MEMORY: Final = Metric("Memory of the router", [Line("memory", "resident")], format_bytes)
+CPU: Final = Metric("CPU of all roles", [Line("cpu", "percent of a core")])
+MEMORY: Final = Metric("Memory of all roles", [Line("memory", "resident")], format_bytes)
 
 
 _STORED: Final = Line("in_msgs", "stored", True)

@@ -108,6 +108,7 @@ def stream_tools(row: StreamRow, detail: StreamDetail, account_name: str) -> Too
         account_name=account_name,
         is_read_only=is_read_only,
         allows_deletes=kind == "stream" and not config.get("deny_delete"),
+        allows_ttl=bool(config.get("allow_msg_ttl")),
     )
 
 

@@ -182,6 +182,8 @@ class Tools(Section, frozen=True):
     is_read_only: bool = False
     allows_deletes: bool = False
     """Single messages can be deleted."""
+    allows_ttl: bool = False
+    """A key can have a time to live of its own."""
     count_request: dict[str, str] | None = None
     """Its answer is shown above the buttons."""
 

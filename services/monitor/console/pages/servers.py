@@ -166,8 +166,9 @@ async def servers(context: Context) -> Page:
         names.sort(key=lambda name: -getattr(statistics.get(name, Statistics()), sort))
     rows = [_row(context, name) for name in context.page_of(names)]
     meta = [group for group in seen.groups if not group.stream and len(group.replicas) > 1]
+    causes = {"", *seen.absent}  # A server that is down explains the problems of the whole cluster.
     sections = [
-        *context.problems(lambda problem: not (problem.server or problem.stream or problem.leafnode)),
+        *context.problems(lambda problem: problem.server in causes and not (problem.stream or problem.leafnode)),
         Table("Servers", _COLUMNS, rows, "No server matches.", context.paging(len(names), "name", sort=sort or "name")),
         *(replica_table("Meta group", group) for group in meta),
     ]
