@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from typing import Final, TypeVar
 
 import anyio
@@ -15,6 +16,7 @@ from natsfleet.shared.process.maintenance import MaintenanceKey, Request, open_r
 from natsfleet.shared.wire.untrusted_json import decode_json
 
 RESPONSE_S: Final = 60.0
+_RETRY_S: Final = 0.02
 
 _Response = TypeVar("_Response")
 
@@ -37,7 +39,7 @@ async def open_local_link(wanted: str, tls: TlsPolicy, *, timeout_s: float) -> L
     """Open a connection in the system account. Raise HandshakeError."""
     try:
         with anyio.fail_after(timeout_s):
-            sock = open_request(select_local_node(wanted).router, "link")
+            sock = await _request_link(select_local_node(wanted).router)
             stream = BufferedByteStream(await wrap_socket(sock))
             try:
                 info = decode_json((await read_line(stream)).removeprefix(b"INFO "), ServerInfo)
@@ -53,10 +55,19 @@ async def open_local_link(wanted: str, tls: TlsPolicy, *, timeout_s: float) -> L
     return Link(stream, info, tls)
 
 
+async def _request_link(key: MaintenanceKey) -> socket.socket:
+    """Wait for room in the supervisor's queue without blocking the event loop."""
+    while True:
+        try:
+            return open_request(key, "link")
+        except BlockingIOError:
+            await anyio.sleep(_RETRY_S)
+
+
 def ask_supervisor(key: MaintenanceKey, request: Request, response_type: type[_Response]) -> _Response:
     """Return a supervisor's response. Raise CommandError."""
     try:
-        with open_request(key, request) as sock, sock.makefile("rb") as stream:
+        with open_request(key, request, timeout_s=RESPONSE_S) as sock, sock.makefile("rb") as stream:
             sock.settimeout(RESPONSE_S)
             text = stream.read()
         if not text:

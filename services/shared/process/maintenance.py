@@ -43,12 +43,16 @@ class ReloadResponse(Struct, frozen=True):
     error: str = ""
 
 
-def open_request(key: MaintenanceKey, request: Request) -> socket.socket:
-    """Send a request and return the socket of its response. Raise OSError."""
+def open_request(key: MaintenanceKey, request: Request, *, timeout_s: float = 0) -> socket.socket:
+    """Send a request and return the socket of its response. Raise OSError.
+
+    The kernel queues only about ten requests. If that queue is full, wait for up to `timeout_s`, or without a timeout
+    raise BlockingIOError.
+    """
     ours, theirs = socket.socketpair()
     with theirs, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
         try:
-            channel.setblocking(False)
+            channel.settimeout(timeout_s)
             channel.connect(format_abstract_address(key.address))
             socket.send_fds(channel, [f"{key.token} {request}".encode()], [theirs.fileno()])
         except OSError:
