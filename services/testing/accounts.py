@@ -52,6 +52,7 @@ class SharedServer:
         self._numbers = itertools.count(1)
         self._unused: deque[Account] = deque()
         self._lent: list[Account] = []
+        self._returned_names: set[str] = set()
         self._lock = threading.Lock()
         self._declare_batch()
 
@@ -68,6 +69,7 @@ class SharedServer:
         return self._node.logs()
 
     def _lend(self, stack: ExitStack) -> Account:
+        self._node._get_process()  # If the server has crashed, the test fails here, and not in a client that waits for it.
         with self._lock:
             if not self._unused:
                 self._declare_batch()
@@ -80,10 +82,22 @@ class SharedServer:
         self._node._system().purge_account(account.name)
         with self._lock:
             self._lent.remove(account)
+            self._returned_names.add(account.name)
             if not self._unused:
                 self._declare_batch()
 
+    def _delete_late_streams(self) -> None:
+        """Delete what clients have created in an account after its block, which the account's removal would keep."""
+        if not self._returned_names:
+            return
+        system = self._node._system()
+        names_with_streams = {replica.account for replica in system.list_replicas()}
+        for name in names_with_streams & self._returned_names:
+            system.purge_account(name)
+        self._returned_names.clear()
+
     def _declare_batch(self) -> None:
+        self._delete_late_streams()
         batch = [Account(self._node, f"test{next(self._numbers)}") for _ in range(BATCH_SIZE)]
         declarations = "\n".join(_declare(account) for account in (*self._lent, *batch))
         self._node.reload(f"{self._config}\naccounts {{\n{declarations}\n}}")

@@ -63,7 +63,8 @@ class Cluster:
 
         if not wait_until(is_elected, within_s=within_s, poll_s=REQUEST_POLL_S):
             seen = ", ".join(f"{name} follows {leader or 'nobody'}" for name, leader in views.items())
-            raise ServerError(f"the stream {stream!r} has no leader after {within_s:g} s: {seen or 'no replica is up'}")
+            cause = seen or "no node that is up has recovered it"
+            raise ServerError(f"the stream {stream!r} has no leader after {within_s:g} s: {cause}")
         [name] = set(views.values())
         return self[name]
 

@@ -15,11 +15,11 @@ def cut_connections(nodes: Iterable[SystemClient], *, name: str | None, account:
     """
     # All are listed first, so that a client that reconnects to another node at once is not cut twice.
     clients = [(node, client) for node in nodes for client in node.list_clients(account=account)]
-    chosen = [(node, client) for node, client in clients if name in (None, client.name)]
+    chosen = [(node, client) for node, client in clients if name in (None, client.label)]
     if not clients:
         raise ServerError("there is no connection to cut, because no client is connected")
     if not chosen:
-        names = sorted({client.name for _, client in clients})
+        names = sorted({client.label for _, client in clients})
         raise ServerError(f"no client is named {name!r}; the connected clients have the names {names}")
     for node, client in chosen:
         node.kick(client.cid)

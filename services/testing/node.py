@@ -9,12 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from natsfleet.shared.linux.process_table import is_stopped
+from natsfleet.testing.checks import check_configuration
+from natsfleet.testing.configuration import relocate_includes
 from natsfleet.testing.connections import cut_connections
 from natsfleet.testing.errors import ServerError
 from natsfleet.testing.folders import create_folder, remove_folder
 from natsfleet.testing.launcher import build_command, build_environment
 from natsfleet.testing.logs import Log, show_on_failure
-from natsfleet.testing.loopback import check_listeners
 from natsfleet.testing.ports import HOST, hold_port
 from natsfleet.testing.processes import ServerProcess, spawn
 from natsfleet.testing.running import Running
@@ -91,6 +92,7 @@ class Node:
 
     def logs(self) -> str:
         """Return all that the node has logged, also before a restart."""
+        self._check_not_removed()
         return self._log.read()
 
     def kill(self) -> None:
@@ -169,13 +171,17 @@ class Node:
     def _write_config(self, config: str) -> None:
         """Replace the configuration file, unless `config` is refused. The node's own options come last, so they win."""
         candidate = self._folder / "candidate.conf"
+        config = relocate_includes(config, folder=self._folder)
         candidate.write_text(f"{_DEFAULTS}{config}\nserver_name: {self.name}\n{self._cluster_block}", encoding="utf-8")
-        check_listeners(["-c", str(candidate), *self._flags], self._environment)
+        check_configuration(["-c", str(candidate), *self._flags], self._environment)
         candidate.replace(self._config_path)
 
-    def _launch(self) -> None:
+    def _check_not_removed(self) -> None:
         if self._is_closed:
             raise ServerError(f"{self.name} has been removed, because its `with` block or its fixture has ended")
+
+    def _launch(self) -> None:
+        self._check_not_removed()
         command = [*build_command("natsfleet.cli.main"), "server", "-c", str(self._config_path), *self._flags]
         process = spawn(command, environment=self._environment, log_path=self._log_path)
         self._process = ServerProcess(process, label=self.name, log_path=self._log_path, start_timeout_s=TIMEOUT_S)

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import pytest
 
 from natsfleet import testing
 
-if TYPE_CHECKING:
-    from natsfleet.testing.logs import Log
-
-_LOG_SIZES: Final = pytest.StashKey["dict[Log, int]"]()
-"""The size of each log when the test began."""
+_LOGS_MODULE: Final = "natsfleet.testing.logs"
+"""It is imported with the first server. Until then, the hooks have nothing to do."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -48,7 +45,9 @@ def nats_account(request: pytest.FixtureRequest, nats_shared_server: testing.Sha
 @pytest.fixture
 def nats_server(request: pytest.FixtureRequest) -> Iterator[testing.Node]:
     """A natsfleet server for this test alone, which it may kill, pause, drain or restart."""
-    with testing.run_server(**_read_marker(request)) as node:
+    arguments = _read_marker(request)
+    arguments.pop("size", None)  # It is for a cluster of the same test or module.
+    with testing.run_server(**arguments) as node:
         yield node
 
 
@@ -60,25 +59,25 @@ def nats_cluster(request: pytest.FixtureRequest) -> Iterator[testing.Cluster]:
 
 
 def _read_marker(request: pytest.FixtureRequest) -> dict[str, Any]:
-    marker = request.node.get_closest_marker("natsfleet")
-    if marker is None:
-        return {}
-    if marker.args:
-        raise pytest.UsageError("the marker natsfleet takes only keyword arguments: config, jetstream and size")
-    return dict(marker.kwargs)
-
-
-def _list_open_logs() -> list[Log]:
-    module = sys.modules.get("natsfleet.testing.logs")
-    if module is None:
-        return []
-    return sorted(module.open_logs, key=lambda log: log.name)
+    """Combine the markers of the test, its class and its module. For each argument, the closest one wins."""
+    arguments: dict[str, Any] = {}
+    for marker in request.node.iter_markers("natsfleet"):
+        if marker.args:
+            raise pytest.UsageError("the marker natsfleet takes only keyword arguments: config, jetstream and size")
+        for name, value in marker.kwargs.items():
+            arguments.setdefault(name, value)
+    return arguments
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    if logs := _list_open_logs():
-        item.stash[_LOG_SIZES] = {log: log.measure_bytes() for log in logs}
+def pytest_runtest_setup() -> None:
+    if _LOGS_MODULE not in sys.modules:
+        return
+    from natsfleet.testing.logs import closed_logs, open_logs
+
+    closed_logs.clear()
+    for log in open_logs:
+        log.begin_test()
 
 
 # pytest 7 has only this older kind of wrapper.
@@ -88,13 +87,15 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if outcome.excinfo is not None:
         return
     report: pytest.TestReport = outcome.get_result()
-    if not report.failed:
+    if not report.failed or _LOGS_MODULE not in sys.modules:
         return
-    sizes = item.stash.get(_LOG_SIZES, {})
+    from natsfleet.testing.logs import Excerpt, closed_logs, open_logs
+
+    excerpts = list(closed_logs)
     uses_fixture = any(name.startswith("nats_") for name in getattr(item, "fixturenames", ()))
-    for log in _list_open_logs():
-        test_start = sizes.get(log, 0)
-        excerpt = log.format_excerpt(test_start=test_start)
+    for log in open_logs:
         # A shared server that has stayed silent says nothing about a test that has not asked for it.
-        if uses_fixture or log.measure_bytes() > test_start:
-            report.sections.append((f"Captured log of natsfleet {log.name}", excerpt))
+        if uses_fixture or log.has_grown():
+            excerpts.append(Excerpt(log.name, log.format_excerpt()))
+    for excerpt in sorted(excerpts, key=lambda excerpt: excerpt.name):
+        report.sections.append((f"Captured log of natsfleet {excerpt.name}", excerpt.text))

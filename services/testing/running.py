@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -31,11 +32,13 @@ class Running(Generic[T]):
         self._start = start
         self._stack: ExitStack | None = None
         self._lock = threading.Lock()
+        self._owner_pid = os.getpid()
 
     def __enter__(self) -> T:
         with self._lock, ExitStack() as stack:
             if self._stack is not None:
                 raise RuntimeError("this context manager has already been entered")
+            self._owner_pid = os.getpid()
             started = self._start(stack)
             self._stack = stack.pop_all()
             return started
@@ -43,6 +46,8 @@ class Running(Generic[T]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        if os.getpid() != self._owner_pid:
+            return  # A forked child is leaving the block, and its parent still uses the servers.
         with self._lock:
             stack = self._stack
             self._stack = None
@@ -60,5 +65,10 @@ class Running(Generic[T]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with anyio.CancelScope(shield=True):
-            await run_sync(self.__exit__, kind, error, traceback)
+        try:
+            with anyio.CancelScope(shield=True):
+                await run_sync(self.__exit__, kind, error, traceback)
+        except anyio.get_cancelled_exc_class():
+            # The shield does not stop asyncio's own cancellation, which can come before the thread has begun.
+            self.__exit__(kind, error, traceback)
+            raise

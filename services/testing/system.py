@@ -33,6 +33,12 @@ class Connection(Struct, frozen=True):
     cid: int
     kind: str = ""
     name: str = ""
+    mqtt_client: str = ""
+
+    @property
+    def label(self) -> str:
+        """The name by which a test knows the client."""
+        return self.mqtt_client or self.name
 
 
 class Replica(NamedTuple):

@@ -32,6 +32,16 @@ sys.stdin.read()
 os._exit(0)
 """
 """The thread that started the server ends, the server cannot handle a signal, and a forked child outlives the test."""
+FORKING_TEST = """
+import os, sys
+from natsfleet.testing import run_server
+
+with run_server(jetstream=False) as node:
+    if os.fork() == 0:
+        sys.exit()
+    os.wait()
+    node.stop()
+"""
 
 
 def list_servers(folder):
@@ -72,6 +82,21 @@ def test_start_that_asyncio_cancels_leaves_nothing(tmp_path, monkeypatch):
     asyncio.run(cancel_start())
 
 
+def test_end_that_asyncio_cancels_leaves_nothing():
+    async def time_out_at_the_end():
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as timeout, run_server(jetstream=False) as node:
+                timeout.reschedule(0)
+        assert not node.is_running
+        assert not node.store_dir.parent.exists()
+
+    asyncio.run(time_out_at_the_end())
+
+
+def test_forked_child_that_leaves_the_block_spares_the_server():
+    subprocess.run([sys.executable, "-c", FORKING_TEST], env=server_environment(), timeout=60, check=True)
+
+
 async def test_error_under_trio_gets_the_log_and_ends_the_server():
     with pytest.raises(ZeroDivisionError) as raised:
         async with run_server(jetstream=False) as node:
@@ -82,3 +107,5 @@ async def test_error_under_trio_gets_the_log_and_ends_the_server():
     assert not node.store_dir.parent.exists()
     with pytest.raises(AssertionError, match="n1 has been removed"):
         node.restart()
+    with pytest.raises(AssertionError, match="n1 has been removed"):
+        node.logs()

@@ -24,6 +24,35 @@ def test_with_account(nats_account, nats_shared_server):
 def test_unrelated():
     assert False
 """
+ENDED_SERVERS = """
+import socket
+
+import pytest
+
+from natsfleet.testing import run_server
+
+pytestmark = pytest.mark.natsfleet(config="max_payload: 1KB", size=5)
+
+@pytest.fixture
+def application(nats_server):
+    yield nats_server
+    raise RuntimeError
+
+@pytest.mark.natsfleet(jetstream=False)
+def test_teardown_fails(application):
+    with socket.create_connection(("127.0.0.1", application.port())) as client:
+        info = client.makefile("rb").readline()
+    assert b'"max_payload":1024,' in info
+    assert b'"jetstream":true' not in info
+
+def test_fails_after_its_block():
+    with run_server(jetstream=False):
+        pass
+    assert False
+
+def test_unrelated():
+    assert False
+"""
 
 
 def test_plugin_imports_nothing_until_a_test_uses_it(tmp_path):
@@ -40,3 +69,11 @@ def test_failure_shows_the_log_of_its_server_also_under_xdist(tmp_path):
     assert "Server is ready" in before
     assert "authentication error" in during
     assert not list(tmp_path.glob("natsfleet-*"))
+
+
+def test_markers_combine_and_a_failure_shows_servers_that_have_ended(tmp_path):
+    output = run_pytest(tmp_path, {"test_it.py": ENDED_SERVERS})
+    assert " 2 failed, 1 passed, 1 error in " in output, output
+    errors, _, failures = output.partition("= FAILURES =")
+    assert errors.count("Server is ready") == 1, output
+    assert failures.count("Server is ready") == 1, output

@@ -1,8 +1,11 @@
 """Fresh accounts on a shared server."""
 
 import asyncio
+import os
+import signal
 import statistics
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 
 import nats
@@ -67,6 +70,46 @@ def test_more_accounts_than_a_batch_can_be_lent_at_once(shared):
     with ExitStack() as stack:
         for _ in range(BATCH_SIZE + 1):
             asyncio.run(store_first_message(stack.enter_context(shared.account())))
+
+
+def test_many_requests_at_once_wait_for_a_busy_supervisor(shared):
+    system = shared._node._system()
+    # That is more than the kernel queues on the maintenance socket.
+    count = 30
+    with ThreadPoolExecutor(max_workers=count + 1) as threads:
+        os.kill(shared._node.pid, signal.SIGSTOP)
+        try:
+            requests = [threads.submit(system.find_health_problem) for _ in range(count)]
+            wait(requests, timeout=0.5)
+            requests.append(threads.submit(system.reload))
+            wait(requests, timeout=0.1)
+        finally:
+            os.kill(shared._node.pid, signal.SIGCONT)
+    assert not any(request.result() for request in requests)
+
+
+def test_stream_that_is_created_after_the_block_is_deleted_with_the_account(monkeypatch):
+    monkeypatch.setattr(accounts, "BATCH_SIZE", 2)
+
+    async def list_streams(account):
+        async with await nats.connect(account.url, allow_reconnect=False) as nc:
+            return await nc.jetstream().streams_info()
+
+    with run_shared_server() as server:
+        with server.account() as account:
+            pass
+        asyncio.run(store_first_message(account))
+        with server.account():
+            pass
+        server._node.reload(f"accounts {{ {accounts._declare(account)} }}")
+        assert asyncio.run(list_streams(account)) == []
+
+
+def test_server_that_is_down_lends_no_account():
+    with run_shared_server() as server:
+        server._node.kill()
+        with pytest.raises(ServerError, match="shared is not running"):
+            server.account().__enter__()
 
 
 def test_lending_does_not_wait_for_the_server(shared):

@@ -20,6 +20,8 @@ from tests.kit.servers import REPOSITORY
         ('http: "0.0.0.0:-1"', "the monitoring listener would accept connections on 0.0.0.0"),
         ("leafnodes { port: -1 }", "the leafnodes listener would accept connections"),
         ('fleet { role_link { address: "unix:link" } }', "remove `role_link`"),
+        ('log_file: "server.log"', "remove `log_file`"),
+        ("jetstream: false", "pass jetstream=False"),
         ("\nno_such_option: 1", r'invalid: .*conf:2:1: unknown field "no_such_option"'),
     ],
 )
@@ -29,6 +31,12 @@ def test_configuration_is_refused_before_a_start(tmp_path, monkeypatch, config, 
     with pytest.raises(ServerError, match=cause), run_server(config=config):
         pass
     assert not list(tmp_path.iterdir())
+
+
+def test_jetstream_block_is_refused_without_jetstream(monkeypatch):
+    monkeypatch.setattr(node, "spawn", lambda *_, **__: pytest.fail("a server was started"))
+    with pytest.raises(ServerError, match="turns JetStream on"), run_server(config="jetstream {}", jetstream=False):
+        pass
 
 
 @pytest.mark.parametrize("size", [0, 1, 33])
@@ -48,8 +56,11 @@ def test_held_ports_are_distinct_and_never_run_out():
 
 def test_excerpt_of_a_long_log_has_its_end(tmp_path):
     path = tmp_path / "log"
+    path.write_text("earlier\n")
+    log = Log("n1", path, lambda: None)
+    log.begin_test()
     path.write_text("earlier\n" + "".join(f"{number}\n" for number in range(100_000)))
-    lines = Log("n1", path, lambda: None).format_excerpt(test_start=len("earlier\n")).splitlines()
+    lines = log.format_excerpt().splitlines()
     assert lines[:3] == ["earlier", "(the test began here)", "(earlier lines are left out)"]
     assert lines[3:] == [str(number) for number in range(100_000 - LINES_MAX, 100_000)]
 
