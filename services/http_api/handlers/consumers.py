@@ -25,6 +25,7 @@ class FetchQuery(Query, frozen=True, kw_only=True):
         int, Meta(ge=1024, le=8 << 20, description="The most bytes to return. A larger message comes alone.")
     ] = 1 << 20
     group: Annotated[str, Meta(description="The priority group, if the consumer has any.")] = ""
+    pin: Annotated[str, Meta(description="The header `Nats-Pin-Id` of a message, once the caller is pinned.")] = ""
 
 
 class DelayQuery(Query, frozen=True, kw_only=True):
@@ -59,6 +60,7 @@ async def fetch(call: Call) -> None:
         bytes_max=query.max_bytes,
         wait_s=query.wait,
         group=query.group,
+        pin=query.pin,
     )
     call.connection.cancel_if_closed()
     call.respond_json(200, Fetched([_describe(each) for each in await consumers.fetch(call.client, wanted)]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from datetime import datetime
 from typing import Annotated, Final, Literal
 
@@ -12,7 +13,7 @@ from natsfleet.http_api.handlers.streams import MESSAGE_HEADERS, encode_message_
 from natsfleet.http_api.web.call import Call, Query
 from natsfleet.http_api.web.endpoint import Endpoint, Response
 from natsfleet.http_api.web.events import Encoding, EventsQuery, follow, read_last_event_id, to_content
-from natsfleet.http_api.web.preconditions import encode_etag, read_condition
+from natsfleet.http_api.web.preconditions import encode_etag, read_condition, read_digest, refuse_fragment
 from natsfleet.http_api.web.problems import Problem, ProblemType
 from natsfleet.shared.client.redrive.letters import StoredMessage
 from natsfleet.shared.operations import keys
@@ -88,7 +89,12 @@ async def put_key(call: Call) -> None:
     for line in headers:
         if line.startswith(("Nats-", "KV-")) and not line.startswith("Nats-TTL:"):
             raise Problem(ProblemType.INVALID, f"a value cannot have the header {line.partition(':')[0]}")
-    revision = await _open(call).write_if(condition, call.path("key"), await call.read_payload(), headers)
+    refuse_fragment(call.headers, "a value")
+    sha256 = read_digest(call.headers)
+    value = await call.read_payload()
+    if sha256 is not None and sha256 != hashlib.sha256(value).digest():
+        raise Problem(ProblemType.INVALID, "the value does not match the digest that the request states")
+    revision = await _open(call).write_if(condition, call.path("key"), value, headers)
     is_new = condition.excluded is not None and condition.excluded.is_any
     call.respond_json(201 if is_new else 200, Revision(revision), encode_etag(revision))
 
@@ -146,7 +152,7 @@ ENDPOINTS: Final = (
         method="PUT",
         path=_KEY_PATH,
         handle=put_key,
-        headers=CONDITION_HEADERS,
+        headers=(*CONDITION_HEADERS, "Content-Digest"),
         takes_bytes=True,
         responses={
             200: Response(text="The value is stored.", json=Revision, headers=("ETag",)),

@@ -13,8 +13,7 @@ from natsfleet.http_api.handlers.keys import CONDITION_HEADERS
 from natsfleet.http_api.web.call import BYTES_FIELD, Call, Query
 from natsfleet.http_api.web.endpoint import Endpoint, Response
 from natsfleet.http_api.web.headers import encode_message_headers, group_headers
-from natsfleet.http_api.web.preconditions import encode_etag, read_condition, read_digest, read_range
-from natsfleet.http_api.web.problems import Problem, ProblemType
+from natsfleet.http_api.web.preconditions import encode_etag, read_condition, read_digest, read_range, refuse_fragment
 from natsfleet.shared.client.redrive.letters import Header
 from natsfleet.shared.operations.downloads import Download
 from natsfleet.shared.operations.object_info import ObjectInfo, StoredObject
@@ -101,8 +100,7 @@ async def get_object(call: Call) -> None:
 
 async def put_object(call: Call) -> None:
     """Store the body as an object. An object of that name stays until the new one is complete."""
-    if b"content-range" in call.headers:
-        raise Problem(ProblemType.INVALID, "an object is stored whole, so the request cannot have Content-Range")
+    refuse_fragment(call.headers, "an object")
     upload = Upload(
         name=call.path("name"),
         content=call.read_pieces(),

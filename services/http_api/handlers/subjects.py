@@ -19,6 +19,8 @@ from natsfleet.shared.wire.client_protocol import Message
 from natsfleet.shared.wire.lines import printable
 
 _SHOWN_REPLY_BYTES: Final = 4096
+_BATCH_HEADER: Final = b"\r\nNats-Batch-Id:"
+_COMMIT_HEADER: Final = b"\r\nNats-Batch-Commit:"
 
 
 class RequestQuery(Query, frozen=True, kw_only=True):
@@ -64,7 +66,9 @@ async def publish(call: Call) -> None:
     headers = _encode_headers(call)
     message = publishing.Outgoing(call.path("subject"), await call.read_payload(), headers, query.timeout)
     ack = None
-    if query.ack == "auto":
+    if query.ack != "never" and _BATCH_HEADER in headers and _COMMIT_HEADER not in headers:
+        ack = await publishing.publish_staged(call.client, message)
+    elif query.ack == "auto":
         ack = await publishing.publish(call.client, message)
     elif query.ack == "always":
         ack = await publishing.publish_acked(call.client, message)

@@ -63,7 +63,10 @@ class Call:
             return defaults
         try:
             pairs = parse_qsl(text.decode(), keep_blank_values=True, errors="strict")
-            return msgspec.convert(dict(pairs), kind, strict=False)
+            values = dict(pairs)
+            if len(values) < len(pairs):
+                raise ValueError("a parameter may appear only once")
+            return msgspec.convert(values, kind, strict=False)
         except (ValueError, msgspec.ValidationError) as error:
             raise Problem(ProblemType.INVALID, f"the query is invalid: {error}") from None
 

@@ -11,6 +11,7 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
 from natsfleet.http_api.web.headers import PREFIX
 from natsfleet.http_api.web.problems import PROBLEM_FIELD, Problem, ProblemType
+from natsfleet.shared.linux.sockets import count_acked_bytes
 from natsfleet.shared.net.web_server import TLS_STATE
 
 CONNECTION_STATE: Final = "connection"
@@ -52,6 +53,7 @@ class ApiConnection(HttpToolsProtocol):
         self._closes_after_body = False
         self._is_chunked = False
         self._unparsed_bytes = 0
+        self._acked_bytes = 0
         self._quiet_checks = QUIET_CHECKS_MAX - FIRST_REQUEST_CHECKS
         self._timer = self.loop.call_later(CHECK_S, self._check_progress)
         if len(self.connections) > CONNECTIONS_MAX:
@@ -81,13 +83,23 @@ class ApiConnection(HttpToolsProtocol):
 
     def _check_progress(self) -> None:
         waits_for_body = self._is_serving() and self._running.more_body and not self.flow.read_paused
-        if self._is_serving() and not waits_for_body and not self.flow.write_paused:
+        is_working = self._is_serving() and not waits_for_body and not self.flow.write_paused
+        if is_working or self._has_read_more():
             self._quiet_checks = 0
         elif self._quiet_checks >= QUIET_CHECKS_MAX:
             self.transport.abort()
             return
         self._quiet_checks += 1
         self._timer = self.loop.call_later(CHECK_S, self._check_progress)
+
+    def _has_read_more(self) -> bool:
+        """The kernel buffers megabytes, so a slow client can read for minutes before writing resumes."""
+        tcp = self.transport.get_extra_info("socket")
+        if self._task is None or tcp is None:
+            return False
+        before = self._acked_bytes
+        self._acked_bytes = count_acked_bytes(tcp)
+        return self._acked_bytes > before
 
     def resume_writing(self) -> None:
         self._quiet_checks = 0
@@ -209,6 +221,7 @@ class ApiConnection(HttpToolsProtocol):
     def _start_asgi_task(self, cycle: RequestResponseCycle, app: Any) -> None:
         """The application handles its own errors."""
         self._running = cycle
+        self._quiet_checks = 0
         self._cancels_task = False
         self._task = self.loop.create_task(app(cycle.scope, cycle.receive, cycle.send))
 

@@ -69,6 +69,12 @@ def read_range(headers: Mapping[bytes, bytes], *, size: int, revision: int) -> r
     return part
 
 
+def refuse_fragment(headers: Mapping[bytes, bytes], what: str) -> None:
+    """A client that resumes an upload sends only the rest, which must not replace the whole."""
+    if b"content-range" in headers:
+        raise Problem(ProblemType.INVALID, f"{what} is stored whole, so the request cannot have Content-Range")
+
+
 def read_digest(headers: Mapping[bytes, bytes]) -> bytes | None:
     """Return the SHA-256 that a request states for its body, as in RFC 9530."""
     value = headers.get(b"content-digest", headers.get(b"repr-digest"))

@@ -62,7 +62,7 @@ class ProblemType(Enum):
 
     @property
     def effect(self) -> Effect:
-        if self in (ProblemType.OUTCOME_UNKNOWN, ProblemType.INTERNAL_ERROR):
+        if self in (ProblemType.OUTCOME_UNKNOWN, ProblemType.INTERNAL_ERROR, ProblemType.SERVICE_FAILED):
             return "unknown"
         return "partial" if self is ProblemType.INCOMPLETE else "failed"
 
@@ -139,6 +139,8 @@ _BY_ERR_CODE: Final[dict[int, ProblemType]] = {
     ErrorCode.ACCOUNT_LIMITS_EXCEEDED: ProblemType.STORAGE_FULL,
     ErrorCode.NOT_ENABLED_FOR_ACCOUNT: ProblemType.DENIED,
     ErrorCode.MAX_CONSUMERS_REACHED: ProblemType.LIMITED,
+    ErrorCode.ROLLUP_FAILED: ProblemType.INVALID,
+    ErrorCode.WRONG_LAST_MSG_ID: ProblemType.CONDITION_FAILED,
     ErrorCode.STREAM_SEALED: ProblemType.CONFLICT,
     ErrorCode.WRONG_EXPECTED_STREAM: ProblemType.CONFLICT,
 }

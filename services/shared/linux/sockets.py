@@ -11,6 +11,8 @@ _LAST_INPUT_FIELD: Final = struct.Struct("52xI")
 """`tcpi_last_data_recv` in Linux's `struct tcp_info`, in milliseconds."""
 _RTT_FIELD: Final = struct.Struct("68xI")
 """`tcpi_rtt` in Linux's `struct tcp_info`, in microseconds."""
+_ACKED_FIELD: Final = struct.Struct("120xQ")
+"""`tcpi_bytes_acked` in Linux's `struct tcp_info`."""
 _CREDENTIALS: Final = struct.Struct("iII")
 """pid, uid, gid."""
 
@@ -47,6 +49,11 @@ def input_age_s(connection: _Socket) -> float:
 def read_rtt_s(connection: _Socket) -> float:
     """Return the kernel's estimate of the round-trip time, or zero if it has none."""
     return _read_tcp_info(connection, _RTT_FIELD) / 1e6
+
+
+def count_acked_bytes(connection: _Socket) -> int:
+    """Return how many bytes the peer's kernel has taken, or zero if that is not known."""
+    return _read_tcp_info(connection, _ACKED_FIELD)
 
 
 def has_hung_up(connection: _Socket) -> bool:

@@ -76,6 +76,7 @@ class Pull(Struct, frozen=True, kw_only=True):
     bytes_max: int
     wait_s: float
     group: str = ""
+    pin: str = ""
 
 
 class Pulled(Struct, frozen=True):
@@ -122,8 +123,17 @@ async def pull(client: UserClient, wanted: Pull) -> Pulled:
 async def _pull_once(client: UserClient, wanted: Pull) -> Pulled:
     subject = f"$JS.API.CONSUMER.MSG.NEXT.{check_name(wanted.stream)}.{check_name(wanted.consumer)}"
     expires_ns = int(max(wanted.wait_s, _EXPIRY_S_MIN) * 1e9)
-    request = {"batch": wanted.batch, "max_bytes": wanted.bytes_max, "no_wait": True, "expires": expires_ns}
-    body = msgspec.json.encode({**request, "group": wanted.group} if wanted.group else request)
+    request: dict[str, object] = {
+        "batch": wanted.batch,
+        "max_bytes": wanted.bytes_max,
+        "no_wait": True,
+        "expires": expires_ns,
+    }
+    if wanted.group:
+        request["group"] = wanted.group
+    if wanted.pin:
+        request["id"] = wanted.pin
+    body = msgspec.json.encode(request)
     deliveries: list[Delivery] = []
     async with client.subscribe() as inbox:
         client.publish(subject, body, reply=inbox.subject)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from array import array
 from bisect import bisect_right
@@ -10,7 +11,7 @@ from typing import Final
 
 from natsfleet.shared.client.notes import Notes
 from natsfleet.shared.client.redrive.letters import StoredMessage
-from natsfleet.shared.client.user_client import UserClient
+from natsfleet.shared.client.user_client import LimitedError, UserClient
 from natsfleet.shared.operations.errors import ConflictError, DamagedError
 from natsfleet.shared.operations.messages import Get, find_message
 from natsfleet.shared.operations.names import check_name
@@ -18,6 +19,8 @@ from natsfleet.shared.operations.object_info import StoredObject, format_digest
 from natsfleet.shared.wire.plurals import counted
 
 _NOTED_CHUNKS_MAX: Final = 1 << 17
+_LIMITED_PAUSE_S: Final = 0.05
+_LIMITED_PAUSES_MAX: Final = 200
 
 
 class _Layout:
@@ -92,10 +95,19 @@ class Download:
 
     async def _read_chunk(self, first_seq: int, offset: int) -> StoredMessage:
         get = Get(seq=first_seq, next_by_subj=self._subject)
-        chunk = await find_message(self._client, self._stored.stream, get, is_bucket=True)
+        chunk = await self._get_within_rate(get)
         if chunk is None:
             raise self._report_missing(offset)
         return chunk
+
+    async def _get_within_rate(self, get: Get) -> StoredMessage | None:
+        """Each get counts against the user's rate, and a refusal would break a response that has begun."""
+        for _ in range(_LIMITED_PAUSES_MAX):
+            try:
+                return await find_message(self._client, self._stored.stream, get, is_bucket=True)
+            except LimitedError:
+                await asyncio.sleep(_LIMITED_PAUSE_S)
+        return await find_message(self._client, self._stored.stream, get, is_bucket=True)
 
     def _report_missing(self, offset: int) -> DamagedError:
         missing = counted(self.size - offset, "byte")

@@ -29,7 +29,7 @@ from natsfleet.shared.operations.errors import (
     NotFoundError,
     UnavailableError,
 )
-from natsfleet.shared.operations.messages import find_latest, is_mirror
+from natsfleet.shared.operations.messages import Get, find_latest, find_message, is_mirror
 from natsfleet.shared.operations.names import check_name
 from natsfleet.shared.operations.object_info import (
     ObjectInfo,
@@ -214,6 +214,7 @@ class _ChunkWriter:
         self._stream = stream
         self._subject = subject
         self._in_flight: deque[asyncio.Task[Ack]] = deque()
+        self._first_seq = 0
         self._last_seq = 0
         self.count = 0
 
@@ -228,6 +229,18 @@ class _ChunkWriter:
     async def finish(self) -> None:
         while self._in_flight:
             await self._confirm_oldest()
+        if self.count > 1:
+            await self._check_first()
+
+    async def _check_first(self) -> None:
+        """Raise ConflictError if the store's limits have removed the start of the object during the upload."""
+        get = Get(seq=self._first_seq, next_by_subj=self._subject)
+        try:
+            first = await find_message(self._client, self._stream, get, is_bucket=True)
+        except RequestError:
+            return  # The user may be allowed to get only descriptions.
+        if first is not None and first.seq != self._first_seq:
+            raise ConflictError(f"the limits of {self._stream} have already removed the start of the object")
 
     async def cancel(self) -> None:
         for task in self._in_flight:
@@ -238,6 +251,7 @@ class _ChunkWriter:
         ack = await self._in_flight.popleft()
         if ack.seq <= self._last_seq:
             raise UnavailableError("the chunks were not stored in order")
+        self._first_seq = self._first_seq or ack.seq
         self._last_seq = ack.seq
 
 

@@ -10,7 +10,15 @@ from msgspec import Struct
 from natsfleet.shared.client.client import RequestError
 from natsfleet.shared.client.jetstream import ApiError
 from natsfleet.shared.client.notes import Notes
-from natsfleet.shared.client.user_client import Answer, DeniedError, NoRespondersError, Outcome, ReplyFrom, UserClient
+from natsfleet.shared.client.user_client import (
+    Answer,
+    DeniedError,
+    NoRespondersError,
+    Outcome,
+    ReplyFilter,
+    ReplyFrom,
+    UserClient,
+)
 from natsfleet.shared.operations.api import TIMEOUT_S, Lookups, build_change_error
 from natsfleet.shared.operations.errors import ConditionError, ConflictError, UnavailableError
 from natsfleet.shared.operations.names import check_subject
@@ -23,8 +31,11 @@ _WRONG_SEQUENCE: Final = (ErrorCode.WRONG_LAST_SEQUENCE, ErrorCode.WRONG_LAST_SE
 _WITHOUT_JETSTREAM: Final = (ErrorCode.NOT_ENABLED_FOR_ACCOUNT, ErrorCode.ACCOUNT_NOT_FOUND)
 _NO_STREAM_TEXT: Final = "no stream has taken the message"
 
-_UNSTORED: Final = Notes[bool](lifetime_s=60, count_max=1024)
-"""The subjects for which JetStream has named no stream. The router hears of any stream that takes one later."""
+_UNSTORED: Final = Notes[bool](lifetime_s=2, count_max=1024)
+"""The subjects for which JetStream has named no stream.
+
+The router hears of a stream that takes one later, but not from nats-server, release 1.2.0 or a node that is cut off.
+"""
 _MAY_NOT_ASK: Final = Notes[bool](lifetime_s=3600, count_max=1)
 """Keeps a user who may not list streams from causing a permissions violation with every new subject."""
 
@@ -149,14 +160,29 @@ async def _ask_whether_stored(client: UserClient, subject: str) -> bool | None:
 async def publish_acked(client: UserClient, message: Outgoing) -> Ack:
     """Publish with a reply subject, whatever the router knows, and return a stream's ack."""
     reader = _AckReader()
+    await _request_ack(client, message, reader.accept)
+    return reader.take()
+
+
+async def _request_ack(client: UserClient, message: Outgoing, is_wanted: ReplyFilter) -> Message:
     subject = check_subject(message.subject)
     try:
-        await client.request_within(
-            message.timeout_s, subject, message.payload, headers=message.headers, is_wanted=reader.accept
+        return await client.request_within(
+            message.timeout_s, subject, message.payload, headers=message.headers, is_wanted=is_wanted
         )
     except NoRespondersError:
         raise UnavailableError(_NO_STREAM_TEXT) from None
-    return reader.take()
+
+
+async def publish_staged(client: UserClient, message: Outgoing) -> Ack | None:
+    """Publish a message of an atomic batch. Before the commit, a stream confirms it with an empty reply: return None."""
+    reader = _AckReader()
+
+    def is_wanted(reply: Message) -> bool:
+        return not reply.payload or reader.accept(reply)
+
+    reply = await _request_ack(client, message, is_wanted)
+    return reader.take() if reply.payload else None
 
 
 async def publish_unacked(client: UserClient, message: Outgoing) -> None:

@@ -15,6 +15,7 @@ accounts {
       {user: hook, password: hook, permissions: {publish: ["hooks.>", "HOOKS.>"], subscribe: {deny: ">"}}}
       {user: own, password: own, permissions: {publish: {deny: "own.mapped.denied"}, subscribe: "_INBOX_own.>"}}
       {user: slow, password: slow, limits: {max_msgs_per_sec: 1, over_rate: refuse}}
+      {user: paced, password: paced, limits: {max_msgs_per_sec: 30, over_rate: refuse}}
     ]
     exports: [{service: "IMPORTED.>"}]
     mappings { "alias.*": "MAPPED.{{wildcard(1)}}", "own.denied": "own.mapped.denied" }

@@ -104,6 +104,8 @@ def test_request_returns_the_reply_or_its_error(api, headers, status):
         api.post(f"subjects/{event.data['reply']}", content=b"answer", headers=fields)
         assert (event.data["data"], asking.result().status_code) == ("question", status)
         assert b"answer" in asking.result().content
+    if status == 502:
+        assert asking.result().json()["outcome"] == "unknown", "the service may have done a part of its work"
 
 
 def test_unknown_outcome_is_told_apart_from_a_failure(api):
