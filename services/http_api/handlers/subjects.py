@@ -71,7 +71,7 @@ async def publish(call: Call) -> None:
     elif query.ack == "auto":
         ack = await publishing.publish(call.client, message)
     elif query.ack == "always":
-        ack = await publishing.publish_acked(call.client, message)
+        ack = await publishing.publish_to_stream(call.client, message)
     else:
         await publishing.publish_unacked(call.client, message)
     if ack is None:

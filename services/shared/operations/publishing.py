@@ -20,7 +20,7 @@ from natsfleet.shared.client.user_client import (
     UserClient,
 )
 from natsfleet.shared.operations.api import TIMEOUT_S, Lookups, build_change_error
-from natsfleet.shared.operations.errors import ConditionError, ConflictError, UnavailableError
+from natsfleet.shared.operations.errors import ConditionError, ConflictError, NotFoundError, UnavailableError
 from natsfleet.shared.operations.names import check_subject
 from natsfleet.shared.wire.client_protocol import Message
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
@@ -162,6 +162,19 @@ async def publish_acked(client: UserClient, message: Outgoing) -> Ack:
     reader = _AckReader()
     await _request_ack(client, message, reader.accept)
     return reader.take()
+
+
+async def publish_to_stream(client: UserClient, message: Outgoing) -> Ack:
+    """Like `publish_acked`, but raise NotFoundError if nobody takes the message and JetStream knows no stream for it."""
+    try:
+        return await publish_acked(client, message)
+    except UnavailableError:
+        if not client.info.jetstream:
+            raise
+        is_stored = await _ask_whether_stored(client, message.subject)
+        if is_stored is False:
+            raise NotFoundError(f"no stream that this node can reach stores {message.subject!r}") from None
+        raise
 
 
 async def _request_ack(client: UserClient, message: Outgoing, is_wanted: ReplyFilter) -> Message:

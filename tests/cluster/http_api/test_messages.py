@@ -43,6 +43,12 @@ def test_subject_without_a_stream_gets_a_plain_message(api):
     assert api.post("subjects/core.a").json()["seq"] == 1
 
 
+def test_demanded_ack_without_a_stream_is_not_found(api):
+    assert problem_type(api.post("subjects/LATER.a?ack=always")) == "404 not-found"
+    api.create_stream("LATER")
+    assert api.post("subjects/LATER.a?ack=always").json() == {"stream": "LATER", "seq": 1}
+
+
 def test_ack_comes_through_a_mapping_and_an_import(api, server):
     api.create_stream("MAPPED")
     api.create_stream("IMPORTED")
