@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from natsfleet.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE
+from natsfleet.cli.default_token import TOKEN_VARIABLE, USE_TOKEN_VARIABLE, find_open_server_port
 from natsfleet.cli.flags import CheckConfig, Run, parse_command_line
 from natsfleet.cli.server import find_drop_ins, read_file
 from natsfleet.jetstream_node.storage.directory import (
@@ -129,7 +129,10 @@ def start_container(arguments: list[str]) -> int:
         if chosen != named:
             arguments, flags = [*arguments, "--config", chosen], replace(flags, config_file=chosen)
         try:
-            _prepare(_load(flags) if isinstance(command, Run) else None)
+            options = _load(flags) if isinstance(command, Run) else None
+            if options is not None and chosen in _DEFAULT_CONFIGS and not differs_from_original(chosen):
+                _check_default_route_port(options)
+            _prepare(options)
         except _StartError as error:
             _log("FTL", str(error))
             return 1
@@ -143,6 +146,15 @@ def _load(flags: FlagOverrides) -> Options | None:
         return load_options(flags=flags, environ=os.environ, read_file=read_file, drop_ins=drop_ins).options
     except ConfigError:
         return None  # the server reports it
+
+
+def _check_default_route_port(options: Options) -> None:
+    """Refuse logins for clients beside the image's own route port, whose public login would get around them."""
+    if authenticates_clients(options) and find_open_server_port(options) == "route":
+        raise _StartError(
+            "Clients need a login, but any server could read all messages through the route port of the image's "
+            "default configuration; leave out that file, or add --cluster nats://USER:PASSWORD@0.0.0.0:6222"
+        )
 
 
 def _warn_of_access(options: Options, *, token: str) -> None:

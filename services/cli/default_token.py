@@ -35,22 +35,24 @@ def require_token(options: Options, token: str) -> Options:
             f"{TOKEN_VARIABLE} is set, but the configuration admits clients without credentials; "
             "unset the variable, or remove no_auth_user and any authorization block without users"
         )
-    _check_server_ports(options)
+    if port := find_open_server_port(options):
+        raise ValidationError(
+            f"{TOKEN_VARIABLE} is set, but any server could read all messages through the {port} port; "
+            "give that port a user and a password of its own"
+        )
     console = options.fleet.console
     if not is_loopback(options.http_host or options.host):
         console = replace(console, require_login=True)
     return replace(options, fleet=replace(options.fleet, client_token=token, console=console))
 
 
-def _check_server_ports(options: Options) -> None:
-    """Raise ValidationError if a server on another host could get around the token."""
+def find_open_server_port(options: Options) -> str | None:
+    """Return "route" or "gateway" if a server on another host could join on that port without a secret."""
     from natsfleet.shared.role_link.console import is_loopback
 
     for name, block in (("route", options.cluster), ("gateway", options.gateway)):
         if block is None or not block.port or block.tls is not None or is_loopback(block.host or "0.0.0.0"):
             continue
         if not block.user or block.password == _PUBLIC_ROUTE_PASSWORD:
-            raise ValidationError(
-                f"{TOKEN_VARIABLE} is set, but any server could read all messages through the {name} port; "
-                "give that port a user and a password of its own"
-            )
+            return name
+    return None

@@ -120,7 +120,7 @@ class Mutator:
             response.is_authentic("authorization_response", subject=request.nats["user_nkey"])
             and response.top.get("aud") == request.nats["server_id"]["id"]
             and not response.nats.get("error")
-            and (self._sealed or response.signer in signers)
+            and response.signer in signers
         )
 
     def _account(self, user: _Token) -> str | None:

@@ -124,6 +124,10 @@ class JwtCredentials(Struct, frozen=True, kw_only=True):
     """The claims of an identity provider's token. `issuer` is then the provider's URL, and `jwt` is empty."""
     key_fingerprint: str = ""
     """Identifies the provider's key that has signed that token."""
+    token_type: str = ""
+    """The `typ` header of that token."""
+    sentinel_expires_ns: int | None = None
+    """When the sentinel expires that a callout's user has presented. `expires_ns` is no later."""
 
     __repr__ = repr_without("jwt")
 

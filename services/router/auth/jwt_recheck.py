@@ -42,6 +42,7 @@ class JwtSession(Struct, frozen=True, kw_only=True):
     listener: ListenerKind
     connection_type: ConnectionType
     proxy_key: str
+    sentinel_expires_ns: int | None = None
 
     __repr__ = repr_without("jwt")
 

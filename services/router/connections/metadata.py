@@ -86,10 +86,13 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The claims of an issuer's token, for a reload. They are never reported."""
     token_key: str = ""
     """The fingerprint of the key that has signed that token."""
+    token_type: str = ""
+    """The `typ` header of that token."""
 
     # Set for the users of an auth callout and of issuers, which the configuration does not list.
     granted_permissions: Permissions | None = None
     granted_expires_ns: int | None = None
+    sentinel_expires_ns: int | None = None
 
     __repr__ = repr_without("jwt", "callout_jwt", "token_claims")
 
@@ -140,8 +143,10 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
             callout_jwt=user.credentials.jwt if is_callout else "",
             token_claims=user.credentials.claims_json,
             token_key=user.credentials.key_fingerprint,
+            token_type=user.credentials.token_type,
             granted_permissions=authorized.permissions if is_granted else None,
             granted_expires_ns=user.credentials.expires_ns if is_granted else None,
+            sentinel_expires_ns=user.credentials.sentinel_expires_ns,
             bearer=user.credentials.bearer,
             issuer=user.credentials.issuer,
             jwt_name=user.credentials.name,

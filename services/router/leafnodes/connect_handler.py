@@ -221,6 +221,7 @@ class LeafConnectHandler:
             listener=authorized.listener,
             connection_type=authorized.connection_type,
             proxy_key=authorized.proxy_key,
+            sentinel_expires_ns=user.credentials.sentinel_expires_ns,
         )
         if user.kind is UserKind.CALLOUT:
             from natsfleet.router.auth.callout.users import recheck_callout_user

@@ -215,6 +215,7 @@ def _recheck_jwt(
         listener=metadata.listener,
         connection_type=metadata.connection_type,
         proxy_key=metadata.proxy_key,
+        sentinel_expires_ns=metadata.sentinel_expires_ns,
     )
     if metadata.user_kind is UserKind.JWT:
         return recheck_jwt_user(session, before=before, after=after, now_ns=now_ns)
@@ -230,6 +231,7 @@ def _recheck_token(metadata: ConnectionMetadata, after: AuthDirectory) -> Rechec
     session = TokenSession(
         claims_json=metadata.token_claims,
         key_fingerprint=metadata.token_key,
+        token_type=metadata.token_type,
         expires_ns=metadata.granted_expires_ns or 0,
         lang=metadata.lang,
         listener=metadata.listener,

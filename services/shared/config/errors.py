@@ -23,7 +23,7 @@ def explain_missing_variable(text: str) -> str:
 
 
 class NullSecretError(ParseError):
-    """A JSON file has null as a password or token. nats-server would admit clients that send the text `null`."""
+    """A file has null as a password, token or encryption key. nats-server would take the text `null` as that secret."""
 
 
 class FileError(ConfigError):

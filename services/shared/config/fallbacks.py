@@ -1,7 +1,7 @@
 """Chooses how to read a file whose meaning depends on JSON.
 
 nats-server reads JSON as nats.conf. A file that is valid only that way must start, so the node falls back to that
-reading with a warning. The name of this fallback is `NOT_AS_JSON`. It does not accept `null` as a password.
+reading with a warning. The name of this fallback is `NOT_AS_JSON`. It does not accept `null` as a secret.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ import pytest
 from natsfleet.router.startup import CIDS_PER_ROUTER
 from tests.conftest import Dial
 from tests.kit.auth_callout import (
+    AUTH_ERROR_SUBJECT,
     AUTH_SUBJECT,
     ISSUER,
     SERVICE_LOGIN,
@@ -20,6 +21,7 @@ from tests.kit.auth_callout import (
     CalloutService,
     OperatorCallout,
     callout_config,
+    next_error,
     user_info,
 )
 from tests.kit.clusters import PAIRS, clustered_pair, pair_name, wait_for_delivery
@@ -297,3 +299,45 @@ async def test_first_reply_decides_and_gives_the_user_its_tags(dial: Dial, login
         await client.ping_pong()
         (row,) = (await get(server, f"/connz?auth=1&cid={client.info['client_id']}")).json()["connections"]
         assert (row["authorized_user"], row["tags"]) == ("bob", ["team:red"])
+
+
+async def test_sealed_reply_needs_a_signer_of_the_callout_account_that_is_not_scoped(dial: Dial) -> None:
+    setup = OperatorCallout(sealed=True)
+    scoped, removed = Issuer("account"), Issuer("account")
+    callout = {"auth_users": [setup.service_user.public], "allowed_accounts": [setup.app.public], "xkey": XKEY.public}
+    keys = [setup.auth_key.public, {"kind": "user_scope", "key": scoped.public, "template": {}}]
+    setup.accounts[setup.auth] = account_jwt(setup.auth, setup.operator, authorization=callout, signing_keys=keys)
+    async with running_server(OURS, config=setup.config()) as server:
+        service = await CalloutService(await setup.connect(await dial(server), setup.auth)).open()
+        watcher = await setup.connect(await dial(server), setup.auth)
+        await watcher.subscribe(AUTH_ERROR_SUBJECT)
+        for signer, is_sealed in ((removed, True), (scoped, True), (scoped, False), (setup.auth_key, True)):
+            client = await dial(server)
+            request = await service.start_login(client, jwt=setup.sentinel)
+            reply = request.response(signer, jwt=request.user_jwt(setup.app))
+            await service.reply(request, request.seal(reply) if is_sealed else reply)
+            if signer is setup.auth_key:
+                assert (await user_info(client))["account"] == setup.app.public
+            else:
+                await client.expect_err_and_close(VIOLATION)
+                assert (await next_error(watcher, client))["reason"] == "Auth callout signing key is unknown"
+
+
+async def test_session_ends_with_its_sentinel_also_after_an_account_update(dial: Dial) -> None:
+    setup = OperatorCallout()
+    async with running_server(OURS, config=setup.config()) as server:
+        system = await SystemClient(await setup.connect(await dial(server), setup.system)).open()
+        service = await CalloutService(await setup.connect(await dial(server), setup.auth)).open()
+        expiring = user_jwt(Issuer("user"), setup.auth, bearer_token=True, members={"exp": int(time.time()) + 4})
+        ending, updated, lasting = [await dial(server) for _ in range(3)]
+        logins = ((ending, expiring, setup.auth), (updated, expiring, setup.app), (lasting, setup.sentinel, setup.app))
+        for client, sentinel, account in logins:
+            request = await service.start_login(client, jwt=sentinel)
+            await service.reply(request, request.response(setup.auth, jwt=request.user_jwt(account)))
+            await client.ping_pong()
+        update = setup.app_jwt(default_permissions={"pub": {"deny": ["other"]}})
+        subject = f"$SYS.REQ.ACCOUNT.{setup.app.public}.CLAIMS.UPDATE"
+        assert (await system.request_with_retry(subject, update.encode()))["data"]["code"] == 200
+        for client in (ending, updated):
+            await client.expect_err_and_close("User Authentication Expired")
+        await lasting.ping_pong()

@@ -272,6 +272,17 @@ async def test_reload_applies_rules_to_open_connections(provider, login):
         assert "Reloaded: fleet issuers" in server.log_text()
 
 
+async def test_reload_closes_the_connections_whose_token_has_another_type(provider, login):
+    async with start(config(provider, "{ account: SHOP }")) as server:
+        access_token = provider.keys[-1].sign(usual_claims(provider.url), typ="at+jwt")
+        kept, dropped = [await login(server, auth_token=token) for token in (access_token, provider.token())]
+        await reload(server, config(provider, "{ account: SHOP }", 'token_type: "at+jwt"'))
+        await dropped.expect_err_and_close("Authorization Violation")
+        await kept.ping_pong()
+        await reload(server, config(provider, "{ account: SHOP }", 'token_type: "JWT"'))
+        await kept.expect_err_and_close("Authorization Violation")
+
+
 async def test_keys_file_with_several_routers_and_a_leafnode_port(provider, dial):
     old, new = SigningKey("old"), SigningKey("new")
     issuer = f'{{ issuer: "{provider.url}", audience: nats, keys_file: "$FOLDER/keys", rules: [{{ account: "$G" }}] }}'

@@ -65,6 +65,30 @@ async def test_stamp_replaces_a_forged_one_and_a_client_without_headers_gets_the
     assert (await office.expect_message()).header == header_block(f"{NAME}: {TILL}")
 
 
+async def test_no_client_sets_the_claim_of_a_site(server, dial):
+    claim = "Natsfleet-Site-Claim"
+    office = await connect(dial, server, "office")
+    await office.subscribe("t")
+    till = await connect(dial, server, "till")
+    await till.send(encode_publish("t", b"x", header_block(f"{claim}: {FORGED}", f"{claim.lower()}:{FORGED}", "A: b")))
+    assert (await office.expect_message()).header == header_block("A: b", f"{NAME}: {TILL}")
+    async with mqtt_clients(5) as mqtt:
+        device = await mqtt(server, user="till", password="till")
+        await device.subscribe("t", 0)
+        device.send("t", b"x", UserProperty=[(claim, FORGED), (f" {claim}", FORGED)])
+        assert b"forged" not in (await office.expect_message()).header
+        await till.send(encode_publish("t", b"x", header_block(f"Nmqtt-Property: {claim}={FORGED}")))
+        assert [each.properties.UserProperty for each in await device.take(2)] == [[(NAME, TILL)]] * 2
+
+
+async def test_claim_of_a_site_is_removed_in_an_account_without_stamps(fleet, dial):
+    fleet.start("n1", ACCOUNTS + fleet.jetstream("n1"))
+    till = await connect(dial, fleet["n1"], "till")
+    await till.subscribe("t")
+    await till.send(encode_publish("t", b"x", header_block(f"Natsfleet-Site-Claim: {FORGED}", "A: b")))
+    assert (await till.expect_message()).header == header_block("A: b")
+
+
 async def test_name_stays_one_value(server, dial):
     (stamp,) = await own_stamps(await connect(dial, server, "a&user=b c\r\né", "p"))
     assert parse_qs(stamp) == {"account": ["APP"], "user": ["a&user=b c\r\né"]}

@@ -261,7 +261,6 @@ async def test_silent_or_absent_service_refuses_login(shared_server: StartServer
     [
         pytest.param(lambda r: r.seal(r.admit()), id="sealed"),
         pytest.param(lambda r: r.admit(), id="plain"),
-        pytest.param(lambda r: r.seal(r.response(STRANGER, jwt=r.user_jwt())), id="sealed with any signer"),
     ],
 )
 async def test_sealed_request(

@@ -131,7 +131,7 @@ async def test_sealed_exchange_with_any_account_allowed(shared_server: StartServ
     server = shared_server(SEALED.config())
     service, client = await start_service(server, dial, SEALED), await dial(server)
     request = await service.start_login(client, jwt=SEALED.sentinel)
-    await service.reply(request, request.seal(grant(SEALED.other, by=STRANGER)(request)))
+    await service.reply(request, request.seal(grant(SEALED.other, by=SEALED.auth)(request)))
     assert request.message.payload.startswith(b"xkv1") and (await user_info(client))["account"] == SEALED.other.public
 
 

@@ -8,7 +8,9 @@ use crate::connections::Conn;
 use crate::engine::Engine;
 use crate::mqtt::session::Parts;
 use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed, Publish};
-use crate::protocol::publisher_header::{may_have_stamp, stamp_bytes, write_restamped, Stamp};
+use crate::protocol::publisher_header::{
+    may_have_stamp, stamp_bytes, write_restamped, write_restamped_for_site, Stamp,
+};
 use crate::protocol::server::RoutedMessage;
 
 /// The buffer for header blocks is shrunk to this capacity after a large one.
@@ -96,7 +98,12 @@ impl Engine {
         publish: impl FnOnce(&mut Self, &RoutedMessage<'_>),
     ) {
         let mut headers = Vec::new();
-        write_restamped(p.body.get(..p.header_bytes.unwrap_or(0)).unwrap_or(&[]), self.stamp_of(slot), &mut headers);
+        let block = p.body.get(..p.header_bytes.unwrap_or(0)).unwrap_or(&[]);
+        if self.conns.get(slot).is_some_and(Conn::is_enrolled_site) {
+            write_restamped_for_site(block, self.stamp_of(slot), &mut headers);
+        } else {
+            write_restamped(block, self.stamp_of(slot), &mut headers);
+        }
         p.with_headers(&headers, |message| publish(self, message))
     }
 }

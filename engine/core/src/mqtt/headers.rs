@@ -11,7 +11,7 @@ use crate::mqtt::codec::{is_text, Publish};
 use crate::mqtt::topic::push_topic;
 use crate::protocol::header_fields;
 use crate::protocol::line_text::push_line;
-use crate::protocol::publisher_header::is_stamp;
+use crate::protocol::publisher_header::{is_stamp, names_publisher};
 
 /// The headers of a QoS 0 message without properties.
 pub const PLAIN: &[u8] = b"NATS/1.0\r\nNmqtt-Pub:0\r\n\r\n";
@@ -178,7 +178,7 @@ impl Block {
                 (CONTENT_TYPE, Value::Bytes(text)) if text.trim_ascii() == text => self.line(MEDIA_TYPE, text),
                 (CONTENT_TYPE, Value::Bytes(text)) => self.escaped(ESCAPED_MEDIA_TYPE, &[text]),
                 (CORRELATION_DATA, Value::Bytes(data)) => self.escaped(CORRELATION, &[data]),
-                (_, Value::Pair(name, _)) if is_stamp(name) => {}
+                (_, Value::Pair(name, _)) if names_publisher(name) => {}
                 (_, Value::Pair(name, value)) if is_header(name, value) && !is_reserved(name) => self.line(name, value),
                 (_, Value::Pair(name, value)) => self.escaped(PROPERTY, &[name, value]),
                 _ => {}
@@ -325,7 +325,7 @@ pub(crate) fn push_properties(out: &mut Vec<u8>, block: &[u8], summary: &Summary
             PROPERTY => {
                 let mut parts = value.splitn(2, |&byte| byte == b'=').map(unescape);
                 if let Some((name, value)) =
-                    parts.next().zip(parts.next()).filter(|(a, b)| is_string(a) && is_string(b) && !is_stamp(a))
+                    parts.next().zip(parts.next()).filter(|(a, b)| is_string(a) && is_string(b) && !names_publisher(a))
                 {
                     push(USER_PROPERTY, Value::Pair(&name, &value));
                 }

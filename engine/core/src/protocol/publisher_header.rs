@@ -2,6 +2,8 @@
 //!
 //! Its value is a URL query string such as `account=SHOP&user=till7`. The control plane encodes both parts of it: the
 //! account's once, and the connection's at its login.
+//!
+//! A hub keeps the stamp of an enrolled site as a [`SITE_CLAIM`]. That is removed from other input like a stamp.
 
 use crate::protocol::header_fields;
 use crate::protocol::strict_headers::{push_well_formed, LINE_END};
@@ -9,6 +11,8 @@ use crate::protocol::trace_headers::is_empty_block;
 
 /// The name, as the server writes it.
 pub const NAME: &str = "Natsfleet-Publisher";
+/// The header in which a hub passes on the stamp of an enrolled site, which it cannot verify.
+pub(crate) const SITE_CLAIM: &str = "Natsfleet-Site-Claim";
 const HYPHEN_AT: usize = "Natsfleet".len();
 
 /// The value of a stamp, in two parts.
@@ -29,21 +33,40 @@ pub(crate) fn is_stamp(name: &[u8]) -> bool {
     name.trim_ascii().eq_ignore_ascii_case(NAME.as_bytes())
 }
 
-/// Returns false if no parser can find a stamp in the block, however malformed that is.
-#[inline]
-pub(crate) fn may_have_stamp(block: &[u8]) -> bool {
-    let candidate = |hyphen: usize| block.get(hyphen.checked_sub(HYPHEN_AT)?..)?.get(..NAME.len());
-    block.len() >= NAME.len()
-        && memchr::memchr_iter(b'-', block).filter_map(candidate).any(|text| text.eq_ignore_ascii_case(NAME.as_bytes()))
+/// Whether some client library would take a header of this name for the stamp or for a site's claim.
+pub(crate) fn names_publisher(name: &[u8]) -> bool {
+    is_stamp(name) || name.trim_ascii().eq_ignore_ascii_case(SITE_CLAIM.as_bytes())
 }
 
-/// Replaces `out` with the block that has `stamp` as its only stamp, or with nothing if no header remains. Malformed
-/// lines are left out, because they could hide the stamp or extend its value.
+/// Returns false if no parser can find a stamp or a site's claim in the block, however malformed that is.
+#[inline]
+pub(crate) fn may_have_stamp(block: &[u8]) -> bool {
+    let candidate = |hyphen: usize| block.get(hyphen.checked_sub(HYPHEN_AT)?..);
+    let is_name = |text: &[u8]| starts_with_name(text, NAME) || starts_with_name(text, SITE_CLAIM);
+    block.len() >= NAME.len() && memchr::memchr_iter(b'-', block).filter_map(candidate).any(is_name)
+}
+
+#[inline]
+fn starts_with_name(text: &[u8], name: &str) -> bool {
+    text.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// Replaces `out` with the block that has `stamp` as its only stamp and no site's claim, or with nothing if no header
+/// remains. Malformed lines are left out, because they could hide the stamp or extend its value.
 pub(crate) fn write_restamped(block: &[u8], stamp: Option<Stamp<'_>>, out: &mut Vec<u8>) {
+    write_without(block, names_publisher, stamp, out);
+}
+
+/// Like [`write_restamped`] for the sanitized block of an enrolled site, whose claim this server has written.
+pub(crate) fn write_restamped_for_site(block: &[u8], stamp: Option<Stamp<'_>>, out: &mut Vec<u8>) {
+    write_without(block, is_stamp, stamp, out);
+}
+
+fn write_without(block: &[u8], is_removed: impl Fn(&[u8]) -> bool, stamp: Option<Stamp<'_>>, out: &mut Vec<u8>) {
     out.clear();
     let status = memchr::memchr(b'\n', block).and_then(|end| block.get(..end)).unwrap_or(&[]);
     let block = if may_have_stamp(status) { &[] } else { block };
-    push_well_formed(block, |name, _| !is_stamp(name), out);
+    push_well_formed(block, |name, _| !is_removed(name), out);
     if let Some(Stamp { account, login }) = stamp {
         [NAME.as_bytes(), b": ", account, login, LINE_END].into_iter().for_each(|part| out.extend_from_slice(part));
     }

@@ -3,7 +3,7 @@
 //! Names are compared without regard to case, and [malformed lines](super::strict_headers) are removed too.
 
 use crate::protocol::header_fields;
-use crate::protocol::publisher_header::is_stamp;
+use crate::protocol::publisher_header::{is_stamp, SITE_CLAIM};
 use crate::protocol::strict_headers::{push_well_formed, LINE_END};
 use crate::protocol::trace_headers::{is_empty_block, with_trace_disabled, TraceHeaders};
 
@@ -24,8 +24,6 @@ const REMOVED: [&[u8]; 7] = [
 ];
 /// Exceptions that give no rights. They end cycles of sources, and mark the stale answer to a direct get.
 const KEPT: [&[u8]; 2] = [b"Natsfleet-Source-Hops", b"Natsfleet-Stale"];
-/// Starts the line that has the site's own stamp, which the hub cannot verify.
-const CLAIM: &[u8] = b"Natsfleet-Site-Claim: ";
 const CLAIM_BYTES_MAX: usize = 1024;
 const STREAM_SOURCE: &[u8] = b"Nats-Stream-Source";
 const ROLLUP: &[u8] = b"Nats-Rollup";
@@ -60,7 +58,7 @@ fn with_claim(kept: &[u8], original: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let lines = kept.strip_suffix(LINE_END).unwrap_or(b"NATS/1.0\r\n");
-    Some([lines, CLAIM, stamp, LINE_END, LINE_END].concat())
+    Some([lines, SITE_CLAIM.as_bytes(), b": ", stamp, LINE_END, LINE_END].concat())
 }
 
 fn is_allowed(name: &[u8], value: &[u8], is_stream_output: bool) -> bool {

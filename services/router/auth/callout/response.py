@@ -88,7 +88,16 @@ def decide_login(
     assert user.credentials is not None, "a JWT user must have credentials"
     name = user.credentials.name
     identity = UserIdentity(user=name) if name else replace(login.identity, jwt_subject="")
-    return authorize_callout_user(user, context, identity=identity, directory=directory)
+    return authorize_callout_user(
+        user, context, identity=identity, directory=directory, sentinel_expires_ns=_sentinel_expiry_ns(login)
+    )
+
+
+def _sentinel_expiry_ns(login: Delegate) -> int | None:
+    """Return the sentinel's own `exp`. Its credentials also count the expiry of its account, which a push can renew."""
+    if login.sentinel is None or login.sentinel.expires_ns is None:
+        return None
+    return verify_jwt(login.sentinel.jwt, "user").expires_s * SECOND_NS or None
 
 
 def refuse(login: Delegate, reason: str) -> Rejected:
@@ -116,8 +125,7 @@ def _user_jwt(reply: bytes, request: SentRequest, *, directory: AuthDirectory, n
         raise _RefusalError("auth callout violation: auth callout response is not for expected user")
     if response.audience != request.server_id:
         raise _RefusalError("auth callout violation: auth callout response is not for server")
-    if sealer is None:  # otherwise the seal has identified the service
-        _check_signer(response, request.login, directory)
+    _check_signer(response, request.login, directory)
     if text := get_claim(response.nats, "error", str):
         raise _RefusalError(f"auth callout service returned an error: {text}")
     return get_claim(response.nats, "jwt", str)
@@ -139,12 +147,14 @@ def _find_problem(response: Claims, *, now_s: int) -> str:
 
 
 def _check_signer(response: Claims, login: Delegate, directory: AuthDirectory) -> None:
+    """A seal does not replace this check, or a service would go on deciding logins after its key has been removed."""
     signers = [login.issuer]
     if directory.operator_mode:
         claimed = get_claim(response.nats, "issuer_account", str)
         if claimed not in ("", login.account):
             raise _RefusalError(f"auth callout response issuer account {quote(claimed)} is not the callout account")
-        signers += (key.key for key in _callout_account(login, directory).signing_keys)
+        # A scoped key may only issue users with the permissions of its template.
+        signers += (key.key for key in _callout_account(login, directory).signing_keys if not key.template)
     if response.issuer not in signers:
         raise _RefusalError(_UNKNOWN_SIGNER)
 

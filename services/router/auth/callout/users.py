@@ -53,9 +53,14 @@ def build_configured_user(claims: Claims, *, jwt: str, address: str, now_ns: int
 
 
 def authorize_callout_user(
-    user: User, origin: AuthContext | JwtSession, *, identity: UserIdentity, directory: AuthDirectory
+    user: User,
+    origin: AuthContext | JwtSession,
+    *,
+    identity: UserIdentity,
+    directory: AuthDirectory,
+    sentinel_expires_ns: int | None = None,
 ) -> Authorized:
-    """Bind a connection to the user's account, which must be in the directory."""
+    """Bind a connection to the user's account, which must be in the directory. It ends when its sentinel expires."""
     credentials, account = user.credentials, directory.accounts[user.account]
     assert credentials is not None, "a JWT user must have credentials"
     # nats-server ignores these limits, so services often omit them, which reads as 0.
@@ -63,7 +68,13 @@ def authorize_callout_user(
         credentials,
         max_payload_bytes=credentials.max_payload_bytes or UNLIMITED,
         max_subscriptions=credentials.max_subscriptions or UNLIMITED,
+        sentinel_expires_ns=sentinel_expires_ns,
     )
+    expires_ns = credentials.expires_ns
+    if sentinel_expires_ns is not None and (expires_ns is None or sentinel_expires_ns < expires_ns):
+        credentials = replace(
+            credentials, expires_ns=sentinel_expires_ns, expiry_error=errors.USER_AUTHENTICATION_EXPIRED
+        )
     user = replace(user, kind=UserKind.CALLOUT, credentials=credentials)
     return Authorized(
         account=account,
@@ -84,7 +95,10 @@ def recheck_callout_user(
         return _recheck_configured_user(session, identity=identity, before=before, after=after, now_ns=now_ns)
     outcome = recheck_jwt_user(session, before=before, after=after, now_ns=now_ns)
     if isinstance(outcome, ReplacePermissions) and (user := outcome.authorized.user) is not None:
-        return ReplacePermissions(authorized=authorize_callout_user(user, session, identity=identity, directory=after))
+        authorized = authorize_callout_user(
+            user, session, identity=identity, directory=after, sentinel_expires_ns=session.sentinel_expires_ns
+        )
+        return ReplacePermissions(authorized=authorized)
     return outcome
 
 

@@ -91,9 +91,18 @@ def check_header(token: Token, issuer: IssuerOptions) -> None:
         raise TokenError(f"the token's algorithm {show(token.header.get('alg'))} is not one of {', '.join(ALGORITHMS)}")
     if "crit" in token.header:
         raise TokenError("the token's header demands an extension with crit")
-    accepted = (_media_type(issuer.token_type),) if issuer.token_type else _USUAL_TYPES
-    if _media_type(str(token.header.get("typ", ""))) not in accepted:
+    if not accepts_type(issuer, read_type(token)):
         raise TokenError(f"the token's type {show(token.header.get('typ'))} is not accepted")
+
+
+def read_type(token: Token) -> str:
+    """Return the `typ` header, which is empty if the token has none."""
+    return str(token.header.get("typ", ""))
+
+
+def accepts_type(issuer: IssuerOptions, token_type: str) -> bool:
+    accepted = (_media_type(issuer.token_type),) if issuer.token_type else _USUAL_TYPES
+    return _media_type(token_type) in accepted
 
 
 def _media_type(text: str) -> str:

@@ -16,12 +16,15 @@ from natsfleet.router.auth.issuers.rules import fill_permissions, find_rule
 from natsfleet.router.auth.issuers.tokens import (
     Claims,
     TokenError,
+    accepts_type,
     check_audience,
     check_header,
     check_times,
     find_issuer,
     parse_token,
+    read_type,
     read_user_name,
+    show,
 )
 from natsfleet.router.auth.recheck import SILENT_CLOSE, Close, RecheckResult, ReplacePermissions, violation
 from natsfleet.router.auth.result import (
@@ -50,6 +53,7 @@ class TokenSession(Struct, frozen=True, kw_only=True):
 
     claims_json: bytes
     key_fingerprint: str
+    token_type: str
     expires_ns: int
     lang: str
     listener: ListenerKind
@@ -77,6 +81,7 @@ def check_token(
         session = TokenSession(
             claims_json=token.claims_json,
             key_fingerprint=key_fingerprint,
+            token_type=read_type(token),
             expires_ns=expires_ns,
             lang=connect_options.lang,
             listener=context.listener,
@@ -104,6 +109,8 @@ def recheck_token_user(session: TokenSession, *, name: str, account: str, after:
         return violation(identity, CloseReason.PROXY_REQUIRED, debug_text=PROXY_REQUIRED_MESSAGE)
     try:
         issuer = find_issuer(claims, after.issuers)
+        if not accepts_type(issuer, session.token_type):
+            raise TokenError(f"the token's type {show(session.token_type)} is no longer accepted")
         check_audience(claims, issuer)
         authorized = _authorize(session, claims, issuer, identity=identity, directory=after)
         is_same_user = read_user_name(claims, issuer) == name and authorized.account.name == account
@@ -126,6 +133,7 @@ def _authorize(
         issuer=issuer.url,
         claims_json=session.claims_json,
         key_fingerprint=session.key_fingerprint,
+        token_type=session.token_type,
         max_payload_bytes=UNLIMITED,
         max_subscriptions=UNLIMITED,
         expires_ns=session.expires_ns,

@@ -45,6 +45,7 @@ _NEVER_NULL: Final = frozenset(
     ).split()
 )
 _LOGIN_SECRETS: Final = frozenset(("password", "pass", "alternate_password", "token", "client_token", "scrape_token"))
+_ENCRYPTION_KEYS: Final = frozenset(("key", "ek", "encryption_key"))
 _OPTIONAL_SECRETS: Final = frozenset(("alternate_password", "scrape_token"))
 """An empty one of these admits nobody. With any other empty secret, a client needs none."""
 
@@ -159,6 +160,7 @@ class _Parser:
             case TokenKind.JSON_NULL:
                 self._check_null(token)
             case TokenKind.BARE_NULL:
+                self._refuse_null_secret()
                 self._warn(
                     token, "an unquoted null is read as text; remove the option to leave it unset, or add quotes"
                 )
@@ -196,10 +198,21 @@ class _Parser:
         frame = self._frames[-1]
         if isinstance(frame.data, list):
             raise ParseError(f"{self._position(token)}: an array cannot contain null")
+        self._refuse_null_secret()
         is_of_issuer = {"fleet", "issuers"} <= {each.key.lower() for each in self._frames}  # A rule would match more.
         if is_of_issuer or frame.key.lower() in _NEVER_NULL:
-            kind = NullSecretError if frame.key.lower() in _LOGIN_SECRETS else ParseError
-            raise kind(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
+            raise ParseError(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
+
+    def _refuse_null_secret(self) -> None:
+        """A template writes null for a missing value, and anybody can guess that text."""
+        frame = self._frames[-1]
+        if frame.key.lower() in _LOGIN_SECRETS:
+            raise NullSecretError(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
+        if frame.key.lower() in _ENCRYPTION_KEYS:
+            raise NullSecretError(
+                f"{frame.key_at}: {quote(frame.key)} is null; give it a value, "
+                'and add prev_key: "null" if a store has been encrypted with that text'
+            )
 
     def _check_account_name(self, block: Data) -> None:
         """Streams are stored under their account's name, in which nats-server and earlier releases keep the escapes."""

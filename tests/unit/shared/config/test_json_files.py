@@ -112,6 +112,24 @@ def test_null_never_becomes_a_password(block: str) -> None:
         options(f'{{"authorization": {block}}}')
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"jetstream": {"domain": null}, "authorization": {"token": null}}',
+        '{"jetstream": {"key": null}}',
+        "authorization { user: a, password: null }",
+        "jetstream { encryption_key: null }",
+    ],
+)
+def test_no_reading_of_a_file_makes_null_a_secret(text: str) -> None:
+    with pytest.raises(ConfigError, match="is null; give it a value"):
+        options(text)
+
+
+def test_quoted_null_is_a_secret_like_any_other() -> None:
+    assert options('authorization { token: "null" }').authorization.token == "null"
+
+
 def test_an_unquoted_token_that_looks_like_a_number_still_loads() -> None:
     read = options('{"authorization": {"token": 12e5}}')
     assert read.authorization.token == "12e5"
