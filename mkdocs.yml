@@ -74,6 +74,7 @@ nav:
       - Change and upgrade:
           - howto/change-a-cluster.md
           - howto/upgrade.md
+          - howto/restart-a-node.md
           - howto/move-streams.md
           - howto/purge-an-account.md
       - Back up and recover:
