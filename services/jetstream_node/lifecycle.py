@@ -307,7 +307,11 @@ class JetStreamNode:
 
     def _check_format(self, nursery: trio.Nursery) -> None:
         core, machine = self._core, self._core.meta.machine
-        if machine.store_format >= STORE_FORMAT_MAX or not machine.has_held_streams:
+        if not machine.has_held_streams:
+            # The first stream chooses the format. Each one that it can choose has authenticated files.
+            core.rotation.on_format(STORE_FORMAT_MIN)
+            return
+        if machine.store_format >= STORE_FORMAT_MAX:
             return
         maintenance = Maintenance(
             machine, core.nodes, core.leaders, core.reconciler, core.transfers, core.rpc, self._api.remover

@@ -165,6 +165,19 @@ async def test_earlier_format_is_rewritten_when_it_opens(fleet, version, name):
     assert await metric(fleet["n1"], "authentication_failures_total") == 0
 
 
+@pytest.mark.parametrize("count", [1, 3])
+async def test_new_store_is_authenticated_before_its_first_stream(fleet, count):
+    cluster = JetStreamCluster(fleet, count).start(jetstream=KEY)
+    for name in cluster.names:
+        await cluster.wait_for_log(name, REWRITTEN)
+        assert await metric(fleet[name], "encryption_pending") == 0
+    fleet.kill("n1")
+    await cluster.start("n1", jetstream=KEY).seed(num_replicas=count)
+    assert await metric(fleet["n1"], "authentication_failures_total") == 0
+    await cluster.stop("n1")
+    assert_only_current_key(store_of(cluster), "fixture")
+
+
 async def test_key_and_cipher_changes_leave_no_earlier_data(fleet):
     cluster = await seeded(fleet, "")
     earlier = set()
