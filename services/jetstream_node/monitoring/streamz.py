@@ -145,6 +145,8 @@ def _is_selected(account: str, stream: Stream, options: StreamzOptions) -> bool:
         return False
     if not options.search or account in options.search_accounts:
         return True
+    if any(overlap(options.search, each) for each in subjects):
+        return True
     return options.search.casefold() in " ".join((account, name, *subjects)).casefold()
 
 

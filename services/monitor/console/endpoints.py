@@ -149,6 +149,7 @@ class Console:
             parameters = msgspec.convert(dict(request.query_params), Parameters, strict=False)
         except msgspec.ValidationError as error:
             return render_json({"error": f"The address is invalid: {error}."}, status=400)
+        parameters = replace(parameters, search=parameters.search.strip())
         why_no_login, session = self._gate.visitors.why_no_login(request), self._gate.session(request)
         if self._gate.requires_login and session is None:
             return render_json({"error": "This console needs a login.", "why_no_login": why_no_login}, status=401)

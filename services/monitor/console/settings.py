@@ -85,19 +85,24 @@ def _spell_size(size: int) -> str:
 
 
 class _Number(NamedTuple):
-    """`format` fills a field, and `spell` says what it means. `unlimited` is what an empty field stands for."""
+    """`format` fills a field, and `spell` says what it means. `unlimited` is what an empty field stands for.
+
+    `maximum` is set if the server's field takes less than the parser does.
+    """
 
     parse: Callable[[str], int]
     format: Callable[[int], str]
     spell: Callable[[int], str]
     example: str
     unlimited: int
+    maximum: int | None = None
 
 
 _COUNT: Final = _Number(parse_count, str, "{:,}".format, "", -1)
 _SIZE: Final = _Number(parse_size, format_exact_size, _spell_size, "10 GiB", -1)
 _DURATION: Final = _Number(parse_duration, format_exact_duration, spell_duration, "12h or 7d", 0)
 _DEFAULT_COUNT: Final = _COUNT._replace(unlimited=0)
+_MESSAGE_SIZE: Final = _SIZE._replace(example="1 MiB", maximum=(1 << 31) - 1)
 
 
 class Setting(NamedTuple):
@@ -111,6 +116,8 @@ class Setting(NamedTuple):
     is_fixed: bool = False
     """It can be chosen only at creation."""
     empty: str = _NO_LIMIT
+    can_be_lifted: bool = False
+    """An empty field stands for a default limit, and -1 for none."""
 
     @property
     def hint(self) -> str:
@@ -124,6 +131,8 @@ class Setting(NamedTuple):
             return read_letter_target(config)
         if self.name == "filter_subjects" and not value:
             return str(config.get("filter_subject") or "")
+        if self.can_be_lifted and value == -1:
+            return _NO_LIMIT
         if self.number is not None:
             return self.number.format(value) if isinstance(value, int) and value > 0 else ""
         return ", ".join(value or ()) if self.is_list else str(value or next(iter(self.choices), ""))
@@ -131,18 +140,29 @@ class Setting(NamedTuple):
     def parse(self, text: str) -> int | str | list[str]:
         """Raise CommandError."""
         if self.number is not None:
-            if not text or (self.empty == _NO_LIMIT and text.lower() in ("-1", _NO_LIMIT)):
-                return self.number.unlimited
-            return parse_field(self.number.parse, text) or self.number.unlimited
+            return self._parse_number(self.number, text)
         if self.choices:
             return parse_field(partial(parse_choice, choices=self.choices), text)
         return parse_field(_parse_subjects, text) if self.is_list else text
+
+    def _parse_number(self, number: _Number, text: str) -> int:
+        means_no_limit = text.lower() in ("-1", _NO_LIMIT)
+        if means_no_limit and self.can_be_lifted:
+            return -1
+        if not text or (means_no_limit and self.empty == _NO_LIMIT):
+            return number.unlimited
+        value = parse_field(number.parse, text)
+        if number.maximum is not None and value > number.maximum:
+            raise CommandError(f"{text!r} is too large; the most is {number.spell(number.maximum)}")
+        return value or number.unlimited
 
     def explain(self, text: str) -> str:
         """Return how a text is understood. Raise CommandError."""
         value = self.parse(text)
         if isinstance(value, list):
             return f"{counted(len(value), 'subject')}: {' and '.join(value)}" if value else "no subject"
+        if self.can_be_lifted and value == -1:
+            return _NO_LIMIT
         if isinstance(value, int) and self.number is not None:
             return self.number.spell(value) if value > 0 else self.empty
         return str(value)
@@ -166,7 +186,7 @@ SETTINGS: Final[Mapping[Kind, Sequence[Setting]]] = {
         *(_MAX_AGE, _MAX_BYTES),
         Setting("max_msgs", "Maximum messages", _COUNT),
         Setting("max_msgs_per_subject", "Maximum messages per subject", _COUNT),
-        Setting("max_msg_size", "Largest message", _SIZE),
+        Setting("max_msg_size", "Largest message", _MESSAGE_SIZE),
         Setting("discard", "When full, discard", choices=("old", "new")),
         Setting("duplicate_window", "Duplicate window", _DURATION, empty="2m"),
     ),
@@ -174,7 +194,7 @@ SETTINGS: Final[Mapping[Kind, Sequence[Setting]]] = {
         _DESCRIPTION,
         Setting("max_msgs_per_subject", "Revisions per key", _COUNT._replace(unlimited=1), empty="1"),
         *(*_PLACEMENT, _MAX_AGE, _MAX_BYTES),
-        Setting("max_msg_size", "Largest value", _SIZE),
+        Setting("max_msg_size", "Largest value", _MESSAGE_SIZE),
     ),
     "objects": (_DESCRIPTION, *_PLACEMENT, _MAX_AGE, _MAX_BYTES),
     "consumer": (
@@ -185,7 +205,7 @@ SETTINGS: Final[Mapping[Kind, Sequence[Setting]]] = {
         Setting("ack_wait", "Wait for an ack", _DURATION, empty="30s"),
         Setting("max_deliver", "Maximum deliveries", _COUNT),
         Setting(DEAD_LETTER_STREAM, "Stream for dead letters"),
-        Setting("max_ack_pending", "Maximum unacknowledged", _DEFAULT_COUNT, empty="1000"),
+        Setting("max_ack_pending", "Maximum unacknowledged", _DEFAULT_COUNT, empty="1000", can_be_lifted=True),
         Setting("inactive_threshold", "Delete when inactive for", _DURATION, empty="never"),
     ),
 }

@@ -159,8 +159,12 @@ class _Checks:
         routers = [server.router for server in self._seen.servers.values() if server.router]
         known = {*(each.name for each in self._departures()), *(leaf.name for leaf in self._seen.leafnodes)}
         for name in {name for router in routers for name in router.expected_leafnodes} - known:
-            cause = "It is enrolled or in `expected_leafnodes`, and has no connection to any server."
-            yield build_problem("LeafnodeMissing", f"Edge site {name} is not connected", cause, leafnode=name)
+            title = f"Edge site {name} is not connected"
+            cause = "It is enrolled or in expected_leafnodes, and has no connection to any server."
+            if self._seen.may_hide_sites:
+                title += " to a node that answers"
+                cause = "It is enrolled or in expected_leafnodes. It may be connected to a node that does not answer."
+            yield build_problem("LeafnodeMissing", title, cause, leafnode=name)
 
     def backups(self) -> Iterator[Problem]:
         """Every node of a meta group reports the same backups."""

@@ -65,6 +65,15 @@ class Observation(Struct, frozen=True, kw_only=True):
         return sorted({*self.missing, *slow} - departed)
 
     @property
+    def may_hide_sites(self) -> bool:
+        """Whether a site may be connected to a server that has neither listed its sites nor announced its shutdown."""
+        unheard = set(self.absent)
+        for name in self.late:
+            if name in self.servers and self.servers[name].router is None:
+                unheard.add(name)
+        return bool(unheard - self.stopped.keys())
+
+    @property
     def absent_jetstream(self) -> set[str]:
         """The JetStream nodes without a report."""
         expected = {replica.server for group in self.groups if not group.stream for replica in group.replicas}

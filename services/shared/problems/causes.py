@@ -35,7 +35,7 @@ RULES: Final[Mapping[Cause, Rule]] = {
         "PublishesRefused", _REFUSES, "Publishes were refused because the node is at its limit for storage or memory"
     ),
     "stream_full": Rule(
-        "PublishesRefused", _REFUSES, "Publishes were refused because the stream is full and has `discard: new`"
+        "PublishesRefused", _REFUSES, "Publishes were refused because the stream is full and discards new messages"
     ),
     "store_failed": Rule("PublishesRefused", _REFUSES, "Publishes were refused because the node could not store them"),
     "overtaken": Rule(

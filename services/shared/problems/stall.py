@@ -69,7 +69,7 @@ def _explain_progress(consumer: ConsumerStatus) -> str:
     if consumer.stuck_since:
         return (
             f"{subject} has {backlog}, and has delivered none since {consumer.stuck_since} for no known reason; "
-            "run `nats stream cluster step-down` and report this as a bug."
+            "run 'nats stream cluster step-down' and report this as a bug."
         )
     if consumer.num_pending:
         return f"{subject} is delivering; it has {backlog}."

@@ -42,6 +42,14 @@ class Source(msgspec.Struct, frozen=True):
         return parse_upward_prefix(self.external.deliver)
 
     @property
+    def domain(self) -> str:
+        """The JetStream domain of the origin, or an empty string."""
+        match self.external.api.split("."):
+            case ["$JS", domain, "API"]:
+                return domain
+        return ""
+
+    @property
     def problem(self) -> str:
         """The error description, or an empty string while the origin is connected."""
         timeout_ns = max(HEARTBEAT_TIMEOUT_NS, self.idle_heartbeat * 3 // 2)

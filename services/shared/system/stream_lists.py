@@ -26,7 +26,10 @@ class StreamzOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Selects one consumer, and adds its configuration."""
     buckets: bool = False
     search: str = ""
-    """A part of the name, or of a stream's account or subjects, or of a consumer's description. Case is ignored."""
+    """A part of the name, or of a stream's account or subjects, or of a consumer's description. Case is ignored.
+
+    A subject also finds the streams that store it.
+    """
     search_accounts: frozenset[str] = frozenset()
     """The accounts whose names in their JWTs the search has found."""
     subject: str = ""

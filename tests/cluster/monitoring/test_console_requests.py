@@ -360,3 +360,53 @@ async def test_filter_beside_the_subjects_of_the_stream_gets_a_warning(console, 
 async def test_charts_of_a_server_are_named_for_all_its_roles(fleet, console):
     sections = await load_page(fleet["n1"], "server", server="n1")
     assert {"CPU of all roles", "Memory of all roles"} <= sections.keys()
+
+
+async def test_interest_stream_says_when_it_drops_a_message(console, js):
+    async def publish(subject):
+        return await console.ask("publish", subject=subject, confirmed=True)
+
+    await js.create_stream("S", retention="interest")
+    await js.create_consumer("S", "C", filter_subject="S.read")
+    dropped = await publish("S.unread")
+    assert dropped["is_warning"] and "dropped it" in dropped["outcome"]
+    assert await publish("S.read") == {"outcome": "S has accepted the message as sequence 2."}
+    assert (await js.state("S"))["messages"] == 1
+
+    await js.create_consumer("S", "quick", filter_subject="S.quick", ack_policy="none")
+    await js.pull("S", "quick")
+    assert await publish("S.quick") == {"outcome": "S has accepted the message as sequence 3."}
+    await js.create_stream("T", retention="interest", subject_transform={"src": "T.>", "dest": "other.>"})
+    assert "keeps only what a consumer reads" in (await publish("T.a"))["outcome"]
+
+
+async def test_duplicate_window_that_follows_the_maximum_age_is_named(console, js):
+    await js.create_stream("S")
+    change = {"stream": "S", "settings": {"max_age": "30s"}}
+    sentence = "The duplicate window shrinks from 2 minutes to 30 seconds"
+    assert sentence in (await console.ask("update_stream", preview=True, **change))["impact"]["text"]
+    outcome = await console.ask("update_stream", confirmed=True, **change)
+    assert outcome["is_warning"] and sentence in outcome["outcome"]
+    assert (await js.api("STREAM.INFO.S"))["config"]["duplicate_window"] == 30 * 10**9
+    assert "is_warning" not in await console.ask("update_stream", confirmed=True, **change)
+    created = await console.ask("create_stream", name="T", settings={"max_age": "30s"}, confirmed=True)
+    assert "Its duplicate window is 30 seconds" in created["outcome"]
+
+
+async def test_forms_read_what_people_type(console, js, fleet):
+    await js.create_stream("S", subjects=["orders.>"])
+    await js.create_stream("OTHER")
+    assert "sequence 1" in (await console.ask("publish", stream="S", subject=" orders.new ", confirmed=True))["outcome"]
+    impact = (await console.ask("purge", stream="S", subject="orders.new ", preview=True))["impact"]
+    assert "removes 1 message" in impact["text"]
+    assert "not a valid subject" in await console.refusal("purge", stream="S", subject=" ", confirmed=True)
+    for search in ("orders.new", "orders.new ", "ORDERS"):
+        assert column((await load_page(fleet["n1"], "streams", search=search))["Streams"]) == ["S"]
+
+    refusal = await console.refusal("update_stream", stream="S", settings={"max_msg_size": "3GB"}, confirmed=True)
+    assert refusal.startswith("Largest message: '3GB' is too large; the most is")
+
+    consumer = {"stream": "S", "consumer": "C ", "confirmed": True}
+    assert "is_warning" not in await console.ask("create_consumer", settings={"max_ack_pending": "-1"}, **consumer)
+    assert (await js.api("CONSUMER.INFO.S.C"))["config"]["max_ack_pending"] == -1
+    assert (await console.ask("pause", duration="2h", **consumer))["outcome"] == "The consumer is paused for 2 hours."

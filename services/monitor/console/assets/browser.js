@@ -323,5 +323,6 @@ const renderWatch = ({ account, stream: subject }, _, report) => {
     toggle.textContent = "Starting";
     watch(++runs).catch(report).finally(() => Object.assign(toggle, { textContent: "Watch", disabled: false }));
   });
-  return { elements: [html("p", {}, toggle), list], reload: () => {} };
+  const effect = html("span", { class: "muted" }, 'While you watch, a request that nobody serves times out instead of getting "no responders".');
+  return { elements: [html("p", { class: "controls" }, toggle, effect), list], reload: () => {} };
 };

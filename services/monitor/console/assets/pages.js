@@ -70,13 +70,21 @@ const renderSearch = (paging, refresh) => {
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? html("code", {}, part) : part));
 
 const renderProblems = ({ items, note }) => {
-  const item = ({ problem, href, runbook }) => html("li", { class: `problem ${problem.severity}-edge` },
+  const describe = ({ problem, href }) => [
     html("div", { class: "controls" },
       html("a", { href, class: problem.severity }, problem.title),
       html("span", { class: "muted" }, problem.is_first_seen ? "first seen " : "began ", renderTime(problem.since))),
     html("p", {}, problem.cause),
-    html("p", { class: "muted" }, withCode(problem.action), " ", html("a", { href: runbook, class: "runbook" }, "Runbook")));
-  return [items.length > 0 && html("ol", {}, items.map(item)), note && html("p", { class: items.length ? "muted" : "ok" }, note)];
+  ];
+  const fold = ({ others, others_total: total }) => html("details", {},
+    html("summary", {}, `${counted(total, "more problem")} of this kind`),
+    html("ol", {}, others.map((each) => html("li", {}, describe(each)))),
+    total > others.length && html("p", { class: "muted" }, `These are the first ${others.length}.`));
+  const item = (entry) => html("li", { class: `problem ${entry.problem.severity}-edge` },
+    describe(entry),
+    entry.others_total > 0 && fold(entry),
+    html("p", { class: "muted" }, withCode(entry.problem.action), " ", html("a", { href: entry.runbook, class: "runbook" }, "Runbook")));
+  return [items.length > 0 && html("ol", {}, items.map(item)), note && html("p", { class: "ok" }, note)];
 };
 
 // Shows the values of the step under the pointer. The first and the last line of the time axis give the scale.
@@ -155,7 +163,7 @@ const renderDeliveryForm = ({ account }) => {
   };
   const submit = async (event) => {
     event.preventDefault();
-    const query = new URLSearchParams({ account, subject: event.target.elements.subject.value });
+    const query = new URLSearchParams({ account, subject: event.target.elements.subject.value.trim() });
     sentence.textContent = "Asking the servers.";
     receivers.replaceChildren();
     const result = await explain(query).catch((error) => ({ sentence: `There is no answer: ${describeFailure(error)}.`, cases: [] }));

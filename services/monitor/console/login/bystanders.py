@@ -50,7 +50,7 @@ def join_names(names: Collection[str]) -> str:
     return f"{', '.join(shown[:-1])} and {shown[-1]}"
 
 
-async def _list_consumers(api: JetStream, stream: str) -> AsyncIterator[ConsumerInfo]:
+async def list_consumers(api: JetStream, stream: str) -> AsyncIterator[ConsumerInfo]:
     offset = 0
     while True:
         page = await api.read(_ConsumerPage, f"CONSUMER.LIST.{stream}", {"offset": offset})
@@ -67,7 +67,7 @@ async def find_letter_senders(api: JetStream, target: str) -> Bystanders:
 
     async def search(streams: Sequence[str]) -> None:
         for stream in streams:
-            async for consumer in _list_consumers(api, stream):
+            async for consumer in list_consumers(api, stream):
                 metadata = consumer.config.get("metadata") or {}
                 if metadata.get(TARGET_KEY) == target:
                     names.append(f"{stream} > {consumer.name}")
@@ -87,7 +87,7 @@ async def find_other_readers(api: JetStream, failures: Collection[Failure]) -> B
     try:
         async with asyncio.timeout(LOOKUP_S):
             for origin in {failure.origin for failure in failures}:
-                async for consumer in _list_consumers(api, origin):
+                async for consumer in list_consumers(api, origin):
                     if any(_also_reads(consumer, failure) for failure in failures if failure.origin == origin):
                         names.append(f"{origin} > {consumer.name}")
     except (TimeoutError, CommandError):

@@ -19,7 +19,7 @@ from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.jetstream_values import CAUSES_KEY, TARGET_KEY
 from natsfleet.shared.wire.plurals import counted
 from natsfleet.shared.wire.times import SECOND_NS, rfc3339
-from natsfleet.shared.wire.typed_values import parse_count
+from natsfleet.shared.wire.typed_values import parse_count, spell_duration
 
 
 class _Info(ConsumerInfo, frozen=True):
@@ -159,7 +159,7 @@ class Pause(_ConsumerChange, frozen=True, tag="pause"):
         pause_ns = parse_pause(self.duration)
         until = rfc3339(int(time.time()) * SECOND_NS + pause_ns)
         await send_once(api, self._endpoint("PAUSE"), {"pause_until": until})
-        return Outcome(f"The consumer is paused until {until}.")
+        return Outcome(f"The consumer is paused for {spell_duration(pause_ns)}.")
 
 
 class Resume(_ConsumerChange, frozen=True, tag="resume"):

@@ -47,6 +47,8 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "Cross-Origin-Resource-Policy": "same-origin",
 }
+_TRIMMED_FIELDS: Final = ("subject", "key", "origin", "consumer")
+"""These cannot contain a space, so one at either end was typed or pasted by accident."""
 
 UserRequest: TypeAlias = (
     messages.ReadMessages
@@ -112,7 +114,14 @@ async def _read_body(request: Request, bytes_max: int) -> object:
 
 async def _read_request(request: Request) -> UserRequest:
     """The fields of a form are text, also those that hold a number."""
-    wanted: UserRequest = msgspec.convert(await _read_body(request, REQUEST_BYTES_MAX), UserRequest, strict=False)
+    fields = await _read_body(request, REQUEST_BYTES_MAX)
+    if isinstance(fields, dict):
+        for name in _TRIMMED_FIELDS:
+            text = fields.get(name)
+            if isinstance(text, str):
+                # An empty filter selects everything, so one of only spaces stays as it is, and is refused.
+                fields[name] = text.strip(" \t\r\n") or text
+    wanted: UserRequest = msgspec.convert(fields, UserRequest, strict=False)
     return wanted
 
 

@@ -20,6 +20,7 @@ from natsfleet.shared.wire.buckets import StreamKind, classify_config
 from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.typed_values import spell_duration
 
 HISTORY_MAX: Final = 64
 _BUCKET: Final = {"discard": "new", "allow_rollup_hdrs": True, "allow_direct": True}
@@ -46,6 +47,18 @@ async def check_same_stream(api: JetStream, stream: str, created: str) -> None:
 def _check_history(kind: StreamKind, config: JsonObject) -> None:
     if kind == "keys" and config.get("max_msgs_per_subject", 1) > HISTORY_MAX:
         raise CommandError(f"clients support at most {HISTORY_MAX} revisions per key")
+
+
+def _describe_shorter_window(config: JsonObject, new: JsonObject) -> str:
+    """Return a sentence if the duplicate window has to follow a new maximum age. The server refuses a longer one."""
+    age_ns = new.get("max_age", 0)
+    window_ns = config.get("duplicate_window", 0)
+    if "duplicate_window" in new or not 0 < age_ns < window_ns:
+        return ""
+    return (
+        f"The duplicate window shrinks from {spell_duration(window_ns)} to {spell_duration(age_ns)}, "
+        "because it cannot exceed the maximum age."
+    )
 
 
 async def _count_messages(api: JetStream, info: StreamInfo, subject: str, noun: str) -> str:
@@ -82,7 +95,12 @@ class CreateStream(Change, frozen=True, tag="create_stream"):
         config = {"name": name} | (config and config | _BUCKET) | parse_settings(self.kind, self.settings)
         _check_history(self.kind, config)
         stored = (await send_once(api, f"STREAM.CREATE.{config['name']}", config)).config
-        return report_applied(self.kind, f"{name} now exists with these settings.", wanted=config, stored=stored)
+        success = f"{name} now exists with these settings."
+        age_ns = stored.get("max_age", 0)
+        is_window_default = self.kind == "stream" and not config.get("duplicate_window")
+        if is_window_default and age_ns and stored.get("duplicate_window") == age_ns:
+            success += f" Its duplicate window is {spell_duration(age_ns)}, because it cannot exceed the maximum age."
+        return report_applied(self.kind, success, wanted=config, stored=stored)
 
 
 class UpdateStream(Change, frozen=True, tag="update_stream"):
@@ -116,7 +134,12 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
             )
         if state.messages and (count := info.config.get("num_replicas", 1) - max(config.get("num_replicas", 1), 1)) > 0:
             losses.append(f"{count} of the copies of {counted(state.messages, 'message')}")
-        return Impact(f"The new settings remove {' and '.join(losses)}.", display_name(info.config)) if losses else None
+        # A bucket's form has no duplicate window, so only its outcome mentions it.
+        window = _describe_shorter_window(info.config, new) if classify_config(info.config) == "stream" else ""
+        if losses:
+            text = f"The new settings remove {' and '.join(losses)}. {window}"
+            return Impact(text.rstrip(), display_name(info.config))
+        return Impact(window, "") if window else None
 
     async def run(self, api: JetStream) -> Outcome:
         info = await api.stream(check_name(self.stream))
@@ -126,10 +149,12 @@ class UpdateStream(Change, frozen=True, tag="update_stream"):
         if new.get("subjects") == [] and not info.has_origin:  # The server would make its name the only subject.
             raise CommandError("Subjects: a stream without a mirror or sources needs at least one; nothing was changed")
         config = info.config | new
-        if "duplicate_window" not in new and 0 < config.get("max_age", 0) < config.get("duplicate_window", 0):
-            config["duplicate_window"] = config["max_age"]  # The server refuses a longer one.
+        window = _describe_shorter_window(info.config, new)
+        if window:
+            config["duplicate_window"] = config["max_age"]
         stored = (await send_once(api, f"STREAM.UPDATE.{self.stream}", config)).config
-        return report_applied(kind, "The server has applied the settings.", wanted=new, stored=stored)
+        outcome = report_applied(kind, "The server has applied the settings.", wanted=new, stored=stored)
+        return Outcome(f"{outcome.outcome} {window}", is_warning=True) if window else outcome
 
 
 class DeleteStream(Change, frozen=True, tag="delete_stream"):

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from natsfleet.monitor.console.login.interest import report_ack
 from natsfleet.monitor.console.login.payloads import (
     PREVIEW_BYTES,
     Encoding,
@@ -72,7 +73,7 @@ class Publish(_Outgoing, frozen=True, tag="publish"):
                 f"{ack.stream} did not store the message, because it is a duplicate of sequence {ack.seq}.",
                 is_warning=True,
             )
-        return Outcome(f"{ack.stream} has accepted the message as sequence {ack.seq}.")
+        return await report_ack(api, ack, self.subject)
 
 
 async def _check_stores(api: JetStream, stream: str, subject: str) -> None:

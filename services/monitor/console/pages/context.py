@@ -17,12 +17,13 @@ from natsfleet.monitor.system.client import ServerQueryClient, ServerRef
 from natsfleet.monitor.system.history import History
 from natsfleet.monitor.system.reports import fetch_each
 from natsfleet.shared.problems.formatting import format_count
-from natsfleet.shared.problems.kinds import Problem
+from natsfleet.shared.problems.kinds import PER_KIND_MAX, Problem
 
 T = TypeVar("T")
 
 OFFSET_MAX: Final = 1_000_000
-PROBLEMS_MAX: Final = 20
+UNFOLDED_MAX: Final = 3
+"""More problems of one kind than this become one entry."""
 _ACCOUNT_KEY: Final = re.compile(r"\bA[A-Z2-7]{55}\b")
 
 
@@ -113,8 +114,7 @@ class Context:
     def problems(self, is_relevant: Callable[[Problem], bool]) -> list[Section]:
         """Return a section with the problems of one object, if it has any."""
         found = list(filter(is_relevant, self.result.problems))
-        note = f"There are {len(found) - PROBLEMS_MAX} more." if len(found) > PROBLEMS_MAX else ""
-        return [Problems("Problems", self.link_problems(found[:PROBLEMS_MAX]), note)] if found else []
+        return [Problems("Problems", self.link_problems(found))] if found else []
 
     def paging(self, total: int, search_label: str, *, sort: str, reachable: int = OFFSET_MAX) -> Paging:
         return Paging(self.parameters.offset, total, min(total, reachable), PAGE_ROWS, sort, search_label)
@@ -134,17 +134,25 @@ class Context:
         return Cell(self.account_name(account), link("account", account=account))
 
     def link_problems(self, problems: Sequence[Problem]) -> list[LinkedProblem]:
+        """Return an entry for each problem, or one for all problems of a frequent kind."""
+        by_kind = dict[str, list[Problem]]()
+        for problem in problems:
+            by_kind.setdefault(problem.kind, []).append(problem)
+        entries = list[LinkedProblem]()
+        for alike in by_kind.values():
+            linked = [self._build_entry(each) for each in alike[:PER_KIND_MAX]]
+            if len(alike) > UNFOLDED_MAX:
+                entries.append(replace(linked[0], others=linked[1:], others_total=len(alike) - 1))
+            else:
+                entries += linked
+        return entries
+
+    def _build_entry(self, problem: Problem) -> LinkedProblem:
         def with_names(text: str) -> str:
             return _ACCOUNT_KEY.sub(lambda key: self.account_name(key[0]), text)
 
-        return [
-            LinkedProblem(
-                replace(each, title=with_names(each.title), cause=with_names(each.cause)),
-                _link_problem(each),
-                link("runbook", name=each.kind),
-            )
-            for each in problems
-        ]
+        named = replace(problem, title=with_names(problem.title), cause=with_names(problem.cause))
+        return LinkedProblem(named, _link_problem(problem), link("runbook", name=problem.kind))
 
 
 def _link_problem(problem: Problem) -> str:

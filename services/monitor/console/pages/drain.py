@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from natsfleet.monitor.cluster.safe_stop import check_safe_to_stop
+from collections.abc import Sequence
+
+from natsfleet.monitor.cluster.quorum import compute_quorums
+from natsfleet.monitor.cluster.safe_stop import AtRiskGroup, check_safe_to_stop
 from natsfleet.monitor.console.pages.context import Context, UnknownError, server_cell
 from natsfleet.monitor.console.pages.layout import (
     PAGE_ROWS,
@@ -29,6 +32,18 @@ def leader_tools(server: ServerRef) -> Tools:
     return Tools("Actions", "", [drain, Action("Balance leaders", question, {"action": "balance", **request})])
 
 
+def _describe_risk(at_risk: Sequence[AtRiskGroup], reports: Sequence[JetStreamReport]) -> str:
+    """Tell the groups that a stop would take the quorum from apart from those that have none now."""
+    lacking = {(group.account, group.stream) for group in compute_quorums(reports) if not group.has_quorum}
+    lost = sum((each.account, each.stream) in lacking for each in at_risk)
+    parts = list[str]()
+    if lost:
+        parts.append(f"{counted(lost, 'group has', 'groups have')} no quorum now")
+    if len(at_risk) > lost:
+        parts.append(f"{counted(len(at_risk) - lost, 'group would lose its', 'groups would lose their')} quorum")
+    return ", and ".join(parts)
+
+
 async def drain(context: Context) -> Page:
     name = context.parameters.server
     reports = list((await context.ask("GROUPZ", {}, JetStreamReport, jetstream_nodes(context))).values())
@@ -38,8 +53,7 @@ async def drain(context: Context) -> Page:
     verdict, shared = check_safe_to_stop(reports), [each for each in reports[0].groups if len(each.peers) > 1]
     leading = sum(each.replica is not None and each.replica.leader == name for each in shared)
     if not verdict.safe:
-        groups = counted(len(verdict.would_lose_quorum), "group would lose its", "groups would lose their")
-        state = Cell(f"Do not stop it: {groups} quorum.", tone="critical")
+        state = Cell(f"Do not stop it: {_describe_risk(verdict.would_lose_quorum, reports)}.", tone="critical")
     elif leading:
         state = Cell(
             f"Drain it first: it leads {counted(leading, 'group')}, which would pause for an election.", tone="warning"

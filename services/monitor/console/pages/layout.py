@@ -81,10 +81,14 @@ class Table(Section, frozen=True):
     more: Cell | None = None
 
 
-class LinkedProblem(Struct, frozen=True):
+class LinkedProblem(Struct, frozen=True, omit_defaults=True):
+    """It also stands for `others_total` more problems of its kind, of which a click reveals the `others`."""
+
     problem: Problem
     href: str
     runbook: str
+    others: Sequence[LinkedProblem] = ()
+    others_total: int = 0
 
 
 class Problems(Section, frozen=True):

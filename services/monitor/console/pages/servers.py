@@ -125,7 +125,8 @@ def build_topology(context: Context, leafz: Mapping[ServerRef, Leafz]) -> Topolo
 
 async def overview(context: Context) -> Page:
     """Show the problems, and then the state of the cluster."""
-    seen, summary = context.seen, context.result.summary()
+    seen = context.seen
+    problems = context.result.problems
     leafz = await context.ask("LEAFZ", {}, Leafz)
     running, names = [each.statistics for each in seen.servers.values()], [*seen.absent, *sorted(seen.servers)]
     stored = sum(each.jetstream.stats.storage for each in running if each.jetstream)
@@ -140,14 +141,12 @@ async def overview(context: Context) -> Page:
             context.format_total(sum(each.slow_consumers for each in running)), link("closed", search="Slow Consumer")
         ),
     }
-    note = f"There are {summary.omitted} more of the same kinds." if summary.omitted else ""
-    if not summary.problems and not context.silent:
-        note = "Nothing is wrong."
+    note = "" if problems or context.silent else "Nothing is wrong."
     rows = [_row(context, name) for name in names[:OVERVIEW_SERVERS_MAX]]
     more = Cell(f"All {len(names)} servers", link("servers")) if len(names) > len(rows) else None
     topology = build_topology(context, leafz)
     sections = [
-        Problems("Problems", context.link_problems(summary.problems), note),
+        Problems("Problems", context.link_problems(problems), note),
         Facts("Totals", totals, is_large=True),
         *charts.build_charts(context, names, charts.MESSAGES, height=max(topology.height, charts.HEIGHT)),
         topology,

@@ -57,6 +57,9 @@ _COLUMNS: Final = (
 )
 _INVITED: Final = "it has not joined yet"
 """The reason for which an invited site is not connected."""
+_EXPECTED: Final = "it is expected, and no server has a connection to it"
+_UNHEARD: Final = "it may be connected to a server that does not answer"
+"""No server that answers has a connection to such a site, or has seen it leave."""
 
 
 class _Rated(NamedTuple):
@@ -71,21 +74,38 @@ def _list_routers(context: Context) -> list[RouterReport]:
 
 def _list_sites(context: Context) -> list[EdgeSite]:
     """Return each site once. The hub's nodes learn at different times that an invited one has joined."""
-    context.note_absent()
     routers = _list_routers(context)
     known = merge_sites(routers)
     names = {site.name for site in known}
     expected = {name for router in routers for name in router.expected_leafnodes} - names
     invited = {each.name: each for router in routers for each in router.invited_leafnodes if each.name not in names}
-    known += [EdgeSite(name, "", "", "it is expected", 0) for name in expected - invited.keys()]
+    reason = _UNHEARD if context.seen.may_hide_sites else _EXPECTED
+    known += [EdgeSite(name, "", "", reason, 0) for name in expected - invited.keys()]
     known += [EdgeSite(each.name, each.account, "", _INVITED, each.since_s) for each in invited.values()]
     return known
 
 
 def _find_site(context: Context, *, name: str, account: str) -> EdgeSite | None:
-    return next(
-        (each for each in _list_sites(context) if each.account and (each.label, each.account) == (name, account)), None
-    )
+    """The account of a site that is only expected is unknown, so its name alone finds it."""
+    context.note_absent()
+    for site in _list_sites(context):
+        if site.label == name and site.account in ("", account):
+            return site
+    return None
+
+
+def describe_absent_sites(context: Context, account: str) -> dict[str, Cell]:
+    """Return, by name, the state of each of an account's sites that is not listed as connected."""
+    accounts = (account,) if context.is_tenant else (account, "")
+    states = dict[str, Cell]()
+    for site in _list_sites(context):
+        if site.is_connected or site.account not in accounts or site.reason == _INVITED:
+            continue
+        if site.reason == _UNHEARD:
+            states[site.label] = Cell(f"the state of site {site.label} is {UNKNOWN}", tone="warning")
+        else:
+            states[site.label] = Cell(f"site {site.label} is disconnected", tone="warning")
+    return states
 
 
 def _rate(context: Context, known: Iterable[EdgeSite]) -> list[_Rated]:
@@ -112,6 +132,8 @@ def _time(time_s: float) -> Value:
 def _state(rated: _Rated) -> Cell:
     if rated.site.reason == _INVITED:
         return Cell("invited")
+    if rated.site.reason == _UNHEARD:
+        return Cell(UNKNOWN, tone="warning")
     state = _STATES[rated.trouble]
     is_hidden = rated.trouble == Trouble.EXPIRING and not rated.site.is_connected
     return Cell(f"disconnected, {state.text}", tone=state.tone) if is_hidden else state
@@ -134,6 +156,12 @@ def _sum_unsent(context: Context, known: Iterable[EdgeSite]) -> str:
     joined = [site for site in known if site.reason != _INVITED]
     reported = sum(site.status.unsent for site in joined if site.status)
     return format_total(reported, is_complete=not context.silent and all(site.is_counted for site in joined))
+
+
+def _count_disconnected(known: Iterable[EdgeSite]) -> str:
+    reasons = [site.reason for site in known if not site.is_connected and site.reason != _INVITED]
+    unheard = reasons.count(_UNHEARD)
+    return format_total(len(reasons) - unheard, is_complete=not unheard, formatter=format_exact)
 
 
 def _age(site: EdgeSite, aged: AgedBacklog) -> Value:
@@ -164,11 +192,12 @@ def _row(context: Context, rated: _Rated) -> list[Value]:
 
 
 async def sites(context: Context) -> Page:
+    context.note_absent()
     known = _list_sites(context)
     rated = _rate(context, known)
     totals: dict[str, Value] = {
         "Sites": context.format_total(len(rated), format_exact),
-        "Disconnected": f"{sum(not site.is_connected and site.reason != _INVITED for site in known):,}",
+        "Disconnected": _count_disconnected(known),
         "Near max_age": context.format_total(sum(each.trouble == Trouble.EXPIRING for each in rated), format_exact),
         "Unsent messages": _sum_unsent(context, known),
     }
@@ -198,6 +227,8 @@ def describe_site(context: Context, *, name: str, account: str) -> list[Section]
     (rated,), status = _rate(context, [site]), site.status
     if site.reason == _INVITED:
         return [Facts("Site", {"State": _state(rated), "Added": _time(site.since_s)})]
+    if site.reason in (_EXPECTED, _UNHEARD):
+        return [Facts("Site", {"State": _state(rated), "Reason": site.reason, "Unsent messages": UNKNOWN})]
     facts: dict[str, Value] = {
         "State": _state(rated),
         "Connected" if site.is_connected else "Disconnected": _time(site.since_s),

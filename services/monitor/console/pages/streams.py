@@ -31,6 +31,7 @@ from natsfleet.monitor.console.pages.layout import (
     Value,
     link,
 )
+from natsfleet.monitor.console.pages.sites import describe_absent_sites
 from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.console.settings import Kind
 from natsfleet.monitor.console.trends.followed import Target
@@ -219,7 +220,7 @@ async def stream(context: Context) -> Page:
         Facts("State", facts),
         *charts.build_trends(context, samples, *charts.STREAM),
         *(catch_up_table(group) for group in groups if group.catching_up),
-        *_origin_tables(account, detail),
+        *_origin_tables(context, account, detail),
         tools,
         Table(
             "Consumers", CONSUMER_COLUMNS, consumers, found.describe_no_consumers("No consumers were found."), paging
@@ -375,16 +376,26 @@ def _leader(row: StreamRow) -> Cell:
     return server_cell(row.leader) if row.leader else Cell("none", tone="critical")
 
 
-def _origin_tables(account: str, detail: StreamDetail) -> list[Section]:
-    sources: list[list[Value]] = [
-        [
-            Cell(each.name, "" if each.external.api else _stream_link(account, each.name)),
-            each.external.api,
-            Cell(each.problem, tone="warning") if each.problem else Cell("connected", tone="ok"),
-            UNKNOWN if each.problem else f"{each.lag:,}",
-        ]
-        for each in sorted(detail.sources, key=lambda each: not each.problem)[:PAGE_ROWS]
-    ]
+def _list_origins(context: Context, account: str, detail: StreamDetail) -> list[list[Value]]:
+    """List those with a problem first. The hub knows that a site is away long before a copy misses its heartbeats."""
+    is_remote = any(each.external.api for each in detail.sources)
+    absent_sites = describe_absent_sites(context, account) if is_remote else {}
+    troubled = list[list[Value]]()
+    connected = list[list[Value]]()
+    for each in detail.sources:
+        origin = Cell(each.name, "" if each.external.api else _stream_link(account, each.name))
+        site_state = absent_sites.get(each.site or each.domain)
+        if site_state is not None:
+            troubled.append([origin, each.external.api, site_state, UNKNOWN])
+        elif each.problem:
+            troubled.append([origin, each.external.api, Cell(each.problem, tone="warning"), UNKNOWN])
+        else:
+            connected.append([origin, each.external.api, Cell("connected", tone="ok"), f"{each.lag:,}"])
+    return [*troubled, *connected][:PAGE_ROWS]
+
+
+def _origin_tables(context: Context, account: str, detail: StreamDetail) -> list[Section]:
+    sources = _list_origins(context, account, detail)
     letters: list[list[Value]] = [
         [
             Cell(each.stream, _stream_link(account, each.stream)),

@@ -14,6 +14,7 @@ from natsfleet.monitor.console.login.payloads import describe, to_bytes, to_edit
 from natsfleet.monitor.console.pages.configuration import describe_settings
 from natsfleet.monitor.console.pages.runbook import _read_entries, parse_entry
 from natsfleet.monitor.console.publishers import Publisher
+from natsfleet.monitor.console.settings import SETTINGS
 from natsfleet.shared.client.redrive.letters import StoredMessage
 from natsfleet.shared.problems.kinds import KINDS, build_problem, rank_kinds
 from natsfleet.shared.problems.stall import explain_stall
@@ -44,6 +45,12 @@ def test_setting_that_the_server_has_adjusted_is_named():
     assert report_applied("consumer", "Done.", wanted=wanted, stored=stored).outcome == "Done."
     adjusted = report_applied("consumer", "Done.", wanted=wanted, stored=stored | {"ack_wait": 10**9})
     assert adjusted.is_warning and adjusted.outcome.endswith("Wait for an ack is 1s instead of 1m.")
+
+
+def test_form_shows_a_lifted_limit_as_what_can_be_typed():
+    [setting] = [each for each in SETTINGS["consumer"] if each.name == "max_ack_pending"]
+    assert setting.format({"max_ack_pending": -1}) == setting.explain("-1") == "no limit"
+    assert [setting.parse(text) for text in ("no limit", "", "5")] == [-1, 0, 5]
 
 
 def test_each_kind_of_problem_has_a_runbook_page_that_begins_with_commands():

@@ -15,7 +15,9 @@ from natsfleet.monitor.system.client import ServerRef
 from natsfleet.monitor.system.history import SERVERS_MAX, History
 from natsfleet.monitor.system.series import HISTORY_S
 from natsfleet.monitor.system.views import Leafnode, Link, Statistics
+from natsfleet.shared.problems.causes import RULES
 from natsfleet.shared.problems.kinds import KINDS
+from natsfleet.shared.problems.stall import explain_stall
 from natsfleet.shared.system import reports
 from tests.kit.servers import REPOSITORY
 
@@ -67,6 +69,22 @@ def test_leafnode_that_has_moved_to_another_node_is_not_missing():
     assert titles(hub, hub) == ["Edge site 10.0.0.2 is disconnected", "Edge site shop is disconnected"]
     back = [Leafnode(name="shop", account="A", ip="10.0.0.9"), Leafnode(name="NEWID", account="A", ip="10.0.0.2")]
     assert titles(hub, leafnodes=back) == []
+
+
+def test_expected_site_may_be_on_a_node_that_does_not_answer():
+    hub = replace(ROUTER, expected_leafnodes=["shop"])
+    assert titles(hub) == ["Edge site shop is not connected"]
+    assert "Edge site shop is not connected to a node that answers" in titles(hub, silent=["n3"])
+    assert "Edge site shop is not connected" in titles(replace(hub, stopped_servers={"n3": 5}), silent=["n3"])
+
+
+def test_causes_have_no_backticks():
+    """A cause has users' names in it, so the console shows it as plain text."""
+    server = Server(ServerRef("n1", "n1"), Statistics(), replace(ROUTER, expected_leafnodes=["shop"]))
+    causes = [each.cause for each in find_problems(Observation(now_s=NOW_S, local_name="n1", servers={"n1": server}))]
+    causes += [rule.text for rule in RULES.values()]
+    causes.append(explain_stall(reports.ConsumerStatus("C", 1, 0, 0, 1, stuck_since="noon")))
+    assert "step-down" in causes[-1] and [cause for cause in causes if "`" in cause] == []
 
 
 def test_move_that_waits_for_a_server_is_a_problem():
