@@ -159,6 +159,7 @@ nav:
       - Monitoring:
           - reference/metrics.md
           - reference/monitoring-endpoints.md
+          - reference/console.md
           - runbook.md
       - APIs:
           - reference/http-api.md
