@@ -6,7 +6,7 @@ import nats
 import pytest
 import trio
 from nats.js.api import ObjectMeta, ObjectMetaOptions
-from nats.js.errors import NotFoundError
+from nats.js.errors import ServiceUnavailableError
 
 from tests.cluster.leafnodes.test_sources_of_sites import listener, site_config
 from tests.kit.eventually import eventually
@@ -57,7 +57,7 @@ async def test_object_with_a_chunk_above_max_payload_is_neither_listed_nor_serve
         await store.put("firmware", FIRMWARE)
 
     async def expect_no_large_object(store):
-        with pytest.raises(NotFoundError):
+        with pytest.raises(ServiceUnavailableError):
             await store.get("large")
 
     async with jetstream_client(fleet["hub"]) as center, jetstream_client(fleet["shop"]) as shop:

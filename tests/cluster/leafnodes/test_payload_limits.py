@@ -12,7 +12,7 @@ from tests.kit.superclusters import read_until_pong
 SMALL, LARGE = "max_payload: 4000\n", b"x" * 5000
 
 
-async def test_mirrored_key_that_is_too_large_is_deleted_until_the_limit_is_raised(fleet):
+async def test_mirrored_key_that_is_too_large_cannot_be_read_until_the_limit_is_raised(fleet):
     (port,) = free_ports(1)
     fleet.start("hub", fleet.jetstream("hub", "domain: hub") + listener(port))
     fleet.start("shop", SMALL + site_config(fleet, port), monitoring=True)
@@ -21,12 +21,16 @@ async def test_mirrored_key_that_is_too_large_is_deleted_until_the_limit_is_rais
         for key, value in (("list", b"old"), ("first", b"1")):
             await center.publish(f"$KV.b.{key}", value)
         mirror = {"name": "KV_b", "external": {"api": "$JS.hub.API"}}
-        await shop.api("STREAM.CREATE.KV_b", name="KV_b", mirror=mirror, max_msgs_per_subject=1)
+        await shop.api("STREAM.CREATE.KV_b", name="KV_b", mirror=mirror, max_msgs_per_subject=1, allow_direct=True)
         await shop.wait_for_messages("KV_b", 2)
         await center.publish("$KV.b.list", LARGE)
         await center.publish("$KV.b.next", b"2")
         await shop.wait_for_messages("KV_b", 3)
-        marker = (await shop.api("STREAM.MSG.GET.KV_b", last_by_subj="$KV.b.list"))["message"]
+        assert "max_payload" in await shop.expect_api_error("STREAM.MSG.GET.KV_b", 10008, last_by_subj="$KV.b.list")
+        refusal = await shop.request("$JS.API.DIRECT.GET.KV_b.$KV.b.list")
+        assert refusal.header.startswith(b"NATS/1.0 500 Message Too Large To Copy")
+        assert (await shop.request("$JS.API.DIRECT.GET.KV_b.$KV.b.next")).payload == b"2"
+        marker = (await shop.api("STREAM.MSG.GET.KV_b", seq=3))["message"]
         assert b"KV-Operation: DEL" in base64.b64decode(marker["hdrs"]) and not marker.get("data")
         assert "message 3 of KV_b" in (await until_problem(fleet["shop"], "MessagesDropped"))["cause"]
 

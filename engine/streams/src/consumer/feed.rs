@@ -67,7 +67,7 @@ struct Reports {
     erasure_scan: Option<RemovalScan>,
     /// The next report does not wait until the consumer has caught up.
     is_copy_full: bool,
-    /// A report has told the copy that it is current.
+    /// The last report has told the copy that it is current. Until one does, the copy refuses gets of keys that it may lack.
     has_caught_up: bool,
 }
 
@@ -187,6 +187,7 @@ impl Consumer {
             (reports.erased, reports.erasure_scan) = (until, None);
         }
         if !seqs.is_empty() {
+            reports.has_caught_up = false;
             let notice = RemovalNotice { after, until, is_last: false, is_current: false, erases: true, seqs };
             self.send_notice(&Notice::Removals(notice), ctx);
         }
@@ -234,7 +235,7 @@ impl Consumer {
         let notice = RemovalNotice { after, until, is_last, is_current, erases: false, seqs };
         if is_last {
             (reports.reported, reports.covered, reports.scan) = (until, until, None);
-            reports.has_caught_up |= is_current;
+            reports.has_caught_up = is_current;
         }
         let has_more = !is_last || reports.is_due;
         self.send_notice(&Notice::Removals(notice), ctx);

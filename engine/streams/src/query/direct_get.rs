@@ -2,7 +2,8 @@
 
 use natsfleet_core::subjects::permissions::ReadScope;
 
-use super::{GetRequest, MessageSearch};
+use super::gaps::Gap;
+use super::{Gaps, GetRequest, MessageSearch};
 use crate::api::{supports_api_level, StreamContext};
 use crate::encoding::headers::{push_line, push_number, push_status_line, push_with, PublishHeaders};
 use crate::encoding::times::push_time;
@@ -71,6 +72,12 @@ impl From<Unreadable> for Failure {
     }
 }
 
+impl From<Gap> for Failure {
+    fn from(gap: Gap) -> Self {
+        Self::Status(gap.status())
+    }
+}
+
 impl From<Unfinished> for Failure {
     fn from(_: Unfinished) -> Self {
         Self::Halt(Halt::Unfinished)
@@ -111,7 +118,7 @@ impl DirectGet {
         &mut self,
         (inbound, freshness): (&InboundMessage<'_>, Freshness),
         step: Step,
-        store: &mut Store<impl BlockStorage>,
+        (store, gaps): (&mut Store<impl BlockStorage>, Gaps<'_>),
         ctx: &mut StreamContext<'_>,
     ) -> Result<Freshness, Halt> {
         let (reply, (_, subject)) = (inbound.reply, split_subject(inbound.subject));
@@ -121,7 +128,7 @@ impl DirectGet {
         }
         let scope = ReadScope::find(inbound.headers).filter(|&scope| scope != ReadScope::ALL);
         let start = ctx.out.outgoing.len();
-        let mut responder = Responder { store, ctx, step, reply, freshness, scope };
+        let mut responder = Responder { store, gaps, ctx, step, reply, freshness, scope };
         let request = parse_request(inbound, subject).map_err(Failure::from);
         match request.and_then(|request| responder.serve(&request, subject, self)) {
             Ok(()) => {}
@@ -149,6 +156,7 @@ impl Unreadable {
 /// Serves one request.
 struct Responder<'a, 'c, B: BlockStorage> {
     store: &'a mut Store<B>,
+    gaps: Gaps<'a>,
     ctx: &'a mut StreamContext<'c>,
     step: Step,
     reply: &'a [u8],
@@ -170,8 +178,16 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             [] => progress.search.advance(self.store, request, self.step).map_err(Failure::Halt)?,
             subject => progress.search.last.advance(self.store, subject, self.step)?,
         };
+        let key = if subject.is_empty() { request.last_by_subj.as_bytes() } else { subject };
+        let is_for_copied_key = self.gaps.is_copy && !key.is_empty();
+        if is_for_copied_key && seq.is_none() {
+            self.gaps.check_absent(key)?;
+        }
         let seq = seq.ok_or(NOT_FOUND)?;
         self.prepare_read(seq)?;
+        if is_for_copied_key {
+            self.gaps.check_last(&self.store.message(seq)?.ok_or(NOT_FOUND)?)?;
+        }
         self.send_message(seq, request.no_hdr, None).map(drop)
     }
 

@@ -1,6 +1,6 @@
 //! Message get: selects one message.
 
-use super::GetRequest;
+use super::{Gaps, GetRequest};
 use crate::api::{ApiError, StoredMessage};
 use crate::encoding::times::format_time;
 use crate::store::{BlockStorage, Filter, Halt, LastMatch, Step, Store, TimeSearch, Unfinished};
@@ -37,7 +37,7 @@ impl MessageSearch {
     /// Returns the answer to a message get.
     pub(crate) fn answer(
         &mut self,
-        store: &mut Store<impl BlockStorage>,
+        (store, gaps): (&mut Store<impl BlockStorage>, Gaps<'_>),
         request: &GetRequest,
         step: Step,
     ) -> Result<Result<StoredMessage, ApiError>, Unfinished> {
@@ -48,7 +48,7 @@ impl MessageSearch {
         match self.advance(store, request, step) {
             Ok(seq) => {
                 seq.map_or(Ok(()), |seq| store.await_message(seq, step))?;
-                Ok(read_message(store, seq, request))
+                Ok(read_message(store, gaps, seq, request))
             }
             Err(Halt::Unreadable(cause)) => Ok(Err(cause.into())),
             Err(Halt::Unfinished) => Err(Unfinished),
@@ -58,11 +58,19 @@ impl MessageSearch {
 
 fn read_message(
     store: &mut Store<impl BlockStorage>,
+    gaps: Gaps<'_>,
     seq: Option<u64>,
     request: &GetRequest,
 ) -> Result<StoredMessage, ApiError> {
+    let is_for_copied_key = gaps.is_copy && !request.last_by_subj.is_empty();
+    if is_for_copied_key && seq.is_none() {
+        gaps.check_absent(request.last_by_subj.as_bytes())?;
+    }
     let seq = seq.ok_or(ErrorCode::MessageNotFound)?;
     let message = store.message(seq)?.ok_or(ErrorCode::MessageNotFound)?;
+    if is_for_copied_key {
+        gaps.check_last(&message)?;
+    }
     Ok(StoredMessage {
         subject: String::from_utf8_lossy(message.subject).into(),
         seq: message.seq,

@@ -1,12 +1,14 @@
 //! Reads of stored messages: direct get, message get and stream info.
 
 mod direct_get;
+mod gaps;
 mod get_request;
 mod message_get;
 mod stream_info;
 
 pub use direct_get::Freshness;
 pub(crate) use direct_get::{push_origin, DirectGet};
+pub(crate) use gaps::{Gaps, MissingKeys, NOT_COPIED_HEADER};
 pub(crate) use get_request::GetRequest;
 pub(crate) use message_get::MessageSearch;
 pub(crate) use stream_info::{stream_state, InfoDetails};

@@ -6,8 +6,8 @@ use super::Contents;
 use crate::api::{Retention, StreamContext};
 use crate::consumer::{is_deletion, is_key};
 use crate::formats::Rule;
-use crate::history::is_bucket;
-use crate::store::{BlockStorage, SeqSet, Step, Unfinished, MESSAGE_WORK};
+use crate::history::{is_bucket, History};
+use crate::store::{BlockStorage, SeqSet, Step, Store, Unfinished, MESSAGE_WORK};
 
 impl<B: BlockStorage> Contents<B> {
     /// Begins the journal if the consumer with this name, or else any, asks for the removals of a bucket.
@@ -105,6 +105,11 @@ impl<B: BlockStorage> Contents<B> {
         self.consumers.start_over(None);
         self.history.start_over();
         Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn store_and_history(&mut self) -> (&mut Store<B>, &History) {
+        (&mut self.store, &self.history)
     }
 
     /// Returns whether the stream is a mirror that has only a part of its bucket, and therefore shows its messages to nobody.

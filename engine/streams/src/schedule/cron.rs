@@ -18,6 +18,8 @@ const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 struct Field {
     bits: u64,
     is_wildcard: bool,
+    /// It has `*` or `?`, with or without a step.
+    has_star: bool,
 }
 
 impl Field {
@@ -34,6 +36,7 @@ impl Field {
             let values = match span.split_once('-').unwrap_or((span, span)) {
                 ("*" | "?", _) => {
                     field.is_wildcard |= step == 1;
+                    field.has_star = true;
                     valid.clone()
                 }
                 (first, _) if first == span && span != item => value(first)?..=*valid.end(),
@@ -47,6 +50,20 @@ impl Field {
     fn has(self, value: impl Into<i64>) -> bool {
         (self.bits >> value.into()) & 1 == 1
     }
+}
+
+/// A transition of a time zone.
+struct ClockChange {
+    time_s: i64,
+    /// What the clock would have shown at that moment without the transition.
+    old_local_s: i64,
+}
+
+/// Returns the last transition at or before a Unix time.
+fn find_last_change(zone: &TimeZone, until_s: i64) -> Option<ClockChange> {
+    let time_s = zone.preceding(Timestamp::from_second(until_s + 1).ok()?).next()?.timestamp().as_second();
+    let old_offset = zone.to_offset(Timestamp::from_second(time_s - 1).ok()?);
+    Some(ClockChange { time_s, old_local_s: time_s + i64::from(old_offset.seconds()) })
 }
 
 /// A cron expression that matches at least one date.
@@ -76,15 +93,25 @@ impl Cron {
         (fields.next().is_none() && (day_exists || !cron.weekday.is_wildcard)).then_some(cron)
     }
 
-    /// Returns the first Unix time after `time_s` at which a clock in `zone` matches. A local time that a transition
-    /// skips does not match, and one that it repeats matches twice.
+    /// Returns the first Unix time after `time_s` at which a clock in `zone` matches.
+    ///
+    /// A fixed time of day matches once on the day of a transition: at the transition if that skips it, and the first time
+    /// if that repeats it. An expression with `*` in its minute or hour is an interval, and follows the clock.
     pub(super) fn after(&self, time_s: i64, zone: &TimeZone) -> Option<i64> {
         let (mut from_s, horizon_s) = (time_s + 1, time_s + HORIZON_S);
+        let is_fixed_time = !self.minute.has_star && !self.hour.has_star;
         while from_s < horizon_s {
             let from = Timestamp::from_second(from_s).ok()?;
             let offset_s = i64::from(zone.to_offset(from).seconds());
             let until_s = zone.following(from).next().map_or(horizon_s, |change| change.timestamp().as_second());
-            if let Some(local_s) = self.first_match(from_s + offset_s, until_s + offset_s) {
+            let mut local_from_s = from_s + offset_s;
+            if let Some(change) = is_fixed_time.then(|| find_last_change(zone, from_s)).flatten() {
+                if change.time_s == from_s && self.first_match(change.old_local_s, local_from_s).is_some() {
+                    return Some(from_s);
+                }
+                local_from_s = local_from_s.max(change.old_local_s);
+            }
+            if let Some(local_s) = self.first_match(local_from_s, until_s + offset_s) {
                 return Some(local_s - offset_s);
             }
             from_s = until_s;

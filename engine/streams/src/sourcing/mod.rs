@@ -14,6 +14,7 @@ mod backups;
 mod counters;
 mod delivery;
 mod earlier_origins;
+mod early_removals;
 mod known_history;
 mod objects;
 mod origin;
@@ -46,6 +47,7 @@ use crate::store::{BlockStorage, Step, Unfinished};
 use admission::Rejection;
 use delivery::{exceeds_hop_limit, parse_delivery_metadata};
 use earlier_origins::EarlierOrigins;
+use early_removals::EarlyRemovals;
 use known_history::Change;
 use origin::parse_origins;
 use progress::SourceProgress;
@@ -75,6 +77,7 @@ pub(crate) struct Sourcing {
     earlier: EarlierOrigins,
     site_positions: SitePositions,
     swap: Option<Box<Swap>>,
+    early_removals: Option<EarlyRemovals>,
 }
 
 impl Sourcing {
@@ -242,6 +245,7 @@ impl Sourcing {
         if let (Change::Adopt(identity, _), true) = (&change, may_leave) {
             self.earlier.follow(origin.key, progress, identity);
         }
+        self.early_removals = EarlyRemovals::after(self.early_removals, &change, progress.seq, &contents.history);
         let can_go_on = change.apply(progress, &mut self.swap, contents, step, ctx)?;
         if let Some(subscription) = subscription.as_mut().filter(|_| !can_go_on) {
             subscription.report_gap(ctx.out);

@@ -4,15 +4,16 @@ use natsfleet_core::protocol::oversized::Oversized;
 
 use super::delivery::DeliveryMetadata;
 use crate::api::{AttachSource, Notification, NotificationKind, StreamConfig};
+use crate::query::NOT_COPIED_HEADER;
 
 const BUCKET_PREFIX: &str = "KV_";
 
 /// Returns the headers of the message that a bucket stores instead, so that it no longer serves the key's earlier value.
-/// Any other stream stores nothing.
+/// A get of the key then fails. Any other stream stores nothing.
 pub(super) fn build_substitute(notice: &Oversized<'_>, config: &StreamConfig) -> Option<String> {
     let Oversized { bytes, bytes_max, .. } = notice;
     config.name.starts_with(BUCKET_PREFIX).then(|| {
-        format!("NATS/1.0\r\nKV-Operation: DEL\r\nNatsfleet-Not-Copied: {bytes} bytes exceed {bytes_max}\r\n\r\n")
+        format!("NATS/1.0\r\nKV-Operation: DEL\r\n{NOT_COPIED_HEADER}: {bytes} bytes exceed {bytes_max}\r\n\r\n")
     })
 }
 

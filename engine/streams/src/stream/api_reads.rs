@@ -88,7 +88,8 @@ impl<B: BlockStorage> Stream<B> {
             parse_strict_time(&start_time).filter(|&time_ns| time_ns > 0)?;
         }
         let (request, step) = (serde_json::from_slice(body).ok()?, self.begin_read());
-        let found = MessageSearch::default().answer(self.contents.store_mut(), &request, step).ok()?.ok()?;
+        let readable = self.sourcing.store_with_gaps(&mut self.contents);
+        let found = MessageSearch::default().answer(readable, &request, step).ok()?.ok()?;
         let mut fields = Fields(out);
         fields.raw(r#"{"type":"io.nats.jetstream.api.v1.stream_msg_get_response","message":"#);
         fields.string(r#"{"subject":"#, found.subject.as_bytes()).number(r#","seq":"#, found.seq);

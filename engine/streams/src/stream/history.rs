@@ -80,6 +80,7 @@ impl<B: BlockStorage> Stream<B> {
         let last_seq = self.store().totals().last_seq;
         self.contents.history.advance_to(last_seq);
         self.sourcing.update_withholding(&mut self.contents);
+        self.sourcing.settle_early_removals();
     }
 
     pub(super) fn save_histories(&self, out: &mut Vec<u8>) {

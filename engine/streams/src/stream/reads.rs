@@ -141,9 +141,9 @@ impl<B: BlockStorage> Stream<B> {
                 let copy = self.contents.describe_copy(self.env.config(), self.env.format());
                 Ok(Ok(QueryReply::Info(Box::new(StreamView { dead_letters, copy, ..view }))))
             }
-            Lookup::Message(request, search) => {
-                Ok(search.answer(self.contents.store_mut(), request, step)?.map(QueryReply::Message))
-            }
+            Lookup::Message(request, search) => Ok(search
+                .answer(self.sourcing.store_with_gaps(&mut self.contents), request, step)?
+                .map(QueryReply::Message)),
             Lookup::Consumers(page) => Ok(Ok(QueryReply::ConsumerStates(page.advance(self, step)?))),
             Lookup::Capture(draft) => Ok(Ok(QueryReply::Capture(Box::new(self.advance_capture(draft, step)?)))),
         }
@@ -179,7 +179,8 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.store().end_disk_wait();
         let (mut progress, step, sent_bytes) = (DirectGet::default(), self.begin_read(), out.outgoing.len());
-        match progress.advance((request, freshness), step, self.contents.store_mut(), &mut self.env.context(out)) {
+        let readable = self.sourcing.store_with_gaps(&mut self.contents);
+        match progress.advance((request, freshness), step, readable, &mut self.env.context(out)) {
             Ok(freshness) => Ok(Some(freshness)),
             Err(Halt::Unreadable(cause)) => Err(cause),
             Err(Halt::Unfinished) if may_repeat && self.store().awaits_disk() && out.outgoing.len() == sent_bytes => {
@@ -198,7 +199,7 @@ impl<B: BlockStorage> Stream<B> {
     fn advance_get(&mut self, get: &mut LongGet, step: Step, out: &mut Effects) -> Result<(), Unfinished> {
         let LongGet { subject, reply, headers, payload, freshness, progress } = get;
         let (request, ctx) = (InboundMessage { tag: 0, subject, reply, headers, payload }, &mut self.env.context(out));
-        match progress.advance((&request, *freshness), step, self.contents.store_mut(), ctx) {
+        match progress.advance((&request, *freshness), step, self.sourcing.store_with_gaps(&mut self.contents), ctx) {
             Ok(_) => {}
             Err(Halt::Unreadable(cause)) => ctx.out.send(ctx.address(), reply, b"", cause.refusal(), b""),
             Err(Halt::Unfinished) => return Err(Unfinished),

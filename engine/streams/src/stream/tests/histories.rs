@@ -89,6 +89,44 @@ fn mirror_converges_whether_or_not_the_journal_reaches_back() {
     }
 }
 
+/// Returns the first line of the headers in the answer to a direct get.
+fn get_status(copy: &mut Harness, key: &str) -> String {
+    copy.sent();
+    copy.inject(InboundKind::DirectGet, &format!("$JS.API.DIRECT.GET.S.{key}"), "inbox", b"");
+    copy.sent()[0].2.lines().next().unwrap().to_string()
+}
+
+#[test]
+fn erased_key_is_not_absent_while_its_next_value_may_be_on_its_way() {
+    let (mut origin, mut copy) = (bucket(), mirror());
+    origin.publish("a.1", "old");
+    connect(&mut origin, &mut copy, "");
+    carry(&mut origin, &mut copy);
+    origin.command(json!({"delete_message": {"seq": 1, "no_erase": false}})).unwrap();
+    origin.publish("a.1", "new");
+    connect(&mut origin, &mut copy, "");
+    origin.run();
+    origin.advance(SECOND);
+    let sent = std::mem::take(&mut origin.out.outgoing);
+    // The link fails before the first delivery.
+    for sent in decode_messages(&sent).filter(|sent| sent.subject == b"to").take_while(|sent| sent.reply.is_empty()) {
+        let message = InboundMessage {
+            subject: b"to",
+            headers: sent.headers,
+            payload: sent.payload,
+            ..InboundMessage::default()
+        };
+        copy.stream.handle_inbound(InboundKind::Sourced, message, copy.now_ns, &mut copy.out);
+        copy.run();
+    }
+    assert_eq!(get_status(&mut copy, "a.1"), "NATS/1.0 500 Message Not Copied Yet");
+    assert_eq!(get_status(&mut copy, "a.2"), "NATS/1.0 404 Message Not Found");
+
+    connect(&mut origin, &mut copy, "");
+    carry(&mut origin, &mut copy);
+    assert_eq!(get_status(&mut copy, "a.1"), "NATS/1.0");
+}
+
 #[test]
 fn removals_outside_the_filter_are_not_reported() {
     let (mut origin, mut copy) = (bucket(), mirror());

@@ -32,7 +32,7 @@ fn source_and_mirror_report_the_message_and_store_the_next() {
 }
 
 #[test]
-fn bucket_marks_the_key_as_deleted() {
+fn bucket_replaces_the_old_value_with_a_marker() {
     let settings = json!({"name": "KV_b", "subjects": [], "mirror": {"name": "O"}, "max_msgs_per_subject": 1});
     let mut bucket = attached_copy(settings);
     deliver_three(&mut bucket);

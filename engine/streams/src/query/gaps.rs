@@ -1,0 +1,87 @@
+//! Keeps a copy of a bucket from answering that a key is deleted or absent, when it has only failed to copy it.
+
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::subjects::subject::matches;
+
+use crate::api::ApiError;
+use crate::consumer::is_deletion;
+use crate::encoding::headers::find_header;
+use crate::history::Journal;
+use crate::store::Message;
+
+/// Marks the delete marker that a bucket stores in place of a value that was too large for a link.
+pub(crate) const NOT_COPIED_HEADER: &str = "Natsfleet-Not-Copied";
+
+/// Why a copy cannot answer the get of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gap {
+    TooLarge,
+    NotArrived,
+}
+
+impl Gap {
+    /// Returns the status of a direct get. Clients would report 503 as "no responders", without the text.
+    pub(super) fn status(self) -> &'static str {
+        match self {
+            Self::TooLarge => "500 Message Too Large To Copy",
+            Self::NotArrived => "500 Message Not Copied Yet",
+        }
+    }
+}
+
+impl From<Gap> for ApiError {
+    fn from(gap: Gap) -> Self {
+        let description = match gap {
+            Gap::TooLarge => "this copy lacks a message that exceeds the max_payload of a link to its origin",
+            Gap::NotArrived => "the mirror may lack this key until it has space and has caught up with its origin",
+        };
+        Self::new(ErrorCode::Unavailable, description)
+    }
+}
+
+/// The keys that a mirror lacks, although its origin may have a value for them.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum MissingKeys<'a> {
+    None,
+    Any,
+    /// Those in the journal of vanished keys, from this place on.
+    Vanished(&'a Journal, u64),
+}
+
+/// What a stream may lack of its origins.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Gaps<'a> {
+    /// The stream has a mirror or sources.
+    pub(crate) is_copy: bool,
+    /// The stream mirrors an object store, and has skipped a message. An object that lacks a chunk is stored as a deleted
+    /// one, and cannot be told from those.
+    pub(crate) lacks_chunks: bool,
+    pub(crate) missing_keys: MissingKeys<'a>,
+}
+
+impl Gaps<'_> {
+    /// Checks the answer that no message matches a subject.
+    pub(super) fn check_absent(&self, filter: &[u8]) -> Result<(), Gap> {
+        let may_exist = match self.missing_keys {
+            MissingKeys::None => false,
+            MissingKeys::Any => true,
+            MissingKeys::Vanished(journal, place) => match journal.iter_from(place) {
+                Some(mut removals) => removals.any(|removal| matches(filter, &removal.subject)),
+                None => true,
+            },
+        };
+        if may_exist {
+            return Err(Gap::NotArrived);
+        }
+        Ok(())
+    }
+
+    /// Checks the answer that this is the last message of its subject.
+    pub(super) fn check_last(&self, message: &Message<'_>) -> Result<(), Gap> {
+        let is_substitute = message.payload.is_empty() && find_header(message.headers, NOT_COPIED_HEADER).is_some();
+        if is_substitute || (self.lacks_chunks && is_deletion(message)) {
+            return Err(Gap::TooLarge);
+        }
+        Ok(())
+    }
+}
