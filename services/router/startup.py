@@ -92,8 +92,8 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
             engine, build_pool_config(enabled_cluster(plan.options), accounts, system), accounts, system, numbers
         )
     WALL_CLOCK.on_step = lambda step_ns: log.warn(
-        f"The wall clock has stepped by {step_ns / SECOND:+.0f} s. For {STEP_MEMORY_NS // SECOND // 60} minutes, or until "
-        "it is undone, the step ages no MQTT session"
+        f"The wall clock has stepped by {step_ns / SECOND:+.0f} s. The step ages no MQTT session until it has lasted for "
+        f"{STEP_MEMORY_NS // SECOND // 60} minutes and JetStream has the same time"
     )
     WALL_CLOCK.readings_ns()  # A step can only be noticed after a first reading.
     imports = ImportInstaller(

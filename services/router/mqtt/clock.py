@@ -1,6 +1,7 @@
 """Compares the router's clock with that of the stream which holds an account's sessions.
 
 A router remembers nothing from before its start, so only JetStream can tell it that it has started with a wrong clock.
+Nor can it tell a wrong step of its clock from a correction.
 """
 
 from __future__ import annotations
@@ -41,6 +42,10 @@ class ClockCheck:
         heard = await read_stream_time(self._client, SESSIONS)
         WALL_CLOCK.hear(self._account, time_ns=heard.time_ns, is_doubted=heard.is_doubted)
         share_wall_clock(self._engine)
+
+    def close(self) -> None:
+        """Call this when the account is removed, because its stream can then confirm no step."""
+        WALL_CLOCK.forget(self._account)
 
     async def follow(self) -> None:
         """Compare again while the clocks disagree, and have the sweeper follow the changes, until cancelled."""

@@ -175,7 +175,7 @@ class MqttService:
             return
         in_use = {connection.account.number for connection in self._connections.values()}
         for number in removed - in_use:
-            del self._accounts[number]
+            self._accounts.pop(number).clock.close()
             self._account_scopes.pop(number).cancel()
             self._engine.close_store(number, [RESPONSE_TAG, *self._by_tag])
 

@@ -5,6 +5,7 @@ keeps both readings, and ages data by the one that deletes nothing early. Logins
 clock admits fresh credentials at once.
 
 Nor can it tell whether its clock was right at its start. It therefore also uses the time of each witness that disagrees.
+After a step, every witness disagrees until it is heard to have followed, however long that takes.
 """
 
 from __future__ import annotations
@@ -53,6 +54,7 @@ class WallClock:
         self._offset_ns: int | None = None
         self._earlier: list[_EarlierClock] = []
         self._witnesses: dict[str, _Witness] = {}
+        self._agreeing: set[str] = set()
         self._start = _Start(0, 0)
         self.early_stamps_ns = range(0)
         """The stamps that this process has made before a correction showed that its clock was behind."""
@@ -74,10 +76,17 @@ class WallClock:
 
     def hear(self, witness: str, *, time_ns: int, is_doubted: bool) -> None:
         """Note the time of a witness. It counts until that witness agrees with this clock and has no doubt."""
-        if is_doubted or abs(time_ns - self.readings_ns()[0]) > SKEW_NS:
+        own_ns = self.readings_ns()[0]
+        self.forget(witness)
+        if is_doubted or abs(time_ns - own_ns) > SKEW_NS:
             self._witnesses[witness] = _Witness(time_ns - self._uptime_ns(), is_doubted)
         else:
-            self._witnesses.pop(witness, None)
+            self._agreeing.add(witness)
+
+    def forget(self, witness: str) -> None:
+        """Drop what a witness has said."""
+        self._witnesses.pop(witness, None)
+        self._agreeing.discard(witness)
 
     def is_disputed_by(self, witness: str) -> bool:
         """Return whether the last time of this witness still counts."""
@@ -112,6 +121,9 @@ class WallClock:
             self._earlier.append(_EarlierClock(from_ns, uptime_ns + STEP_MEMORY_NS))
         else:
             del self._earlier[restored:]  # the steps since then were mistakes
+        for witness in self._agreeing:
+            self._witnesses[witness] = _Witness(from_ns, is_doubted=False)
+        self._agreeing.clear()
         self.on_step(to_ns - from_ns)
 
 

@@ -70,6 +70,30 @@ def test_witness_corrects_a_clock_that_was_wrong_at_the_start() -> None:
     assert not machine.clock.is_disputed_by("stream")
 
 
+def test_step_ages_nothing_until_the_witness_follows_it() -> None:
+    machine = Machine()
+    machine.clock.hear("stream", time_ns=START, is_doubted=False)
+    machine.offset_ns += YEAR
+    assert machine.age(START) == 0 and machine.clock.is_disputed_by("stream")
+    machine.uptime_ns = 2 * STEP_MEMORY_NS
+    assert machine.age(START) == machine.uptime_ns
+    machine.clock.hear("stream", time_ns=START + machine.uptime_ns, is_doubted=False)
+    assert machine.age(START) == machine.uptime_ns
+    machine.clock.hear("stream", time_ns=START + YEAR + machine.uptime_ns, is_doubted=False)
+    assert machine.age(START) == YEAR + machine.uptime_ns
+
+
+def test_step_back_makes_no_early_stamp_while_a_witness_has_the_former_time() -> None:
+    machine = Machine()
+    machine.clock.hear("stream", time_ns=START, is_doubted=False)
+    machine.offset_ns -= YEAR
+    assert machine.clock.now_ns() == START
+    machine.uptime_ns = 2 * STEP_MEMORY_NS
+    assert machine.clock.now_ns() == START + machine.uptime_ns
+    machine.clock.forget("stream")
+    assert machine.clock.now_ns() == START - YEAR + machine.uptime_ns
+
+
 def test_doubt_of_a_witness_holds_only_the_stamps_from_before_the_start() -> None:
     machine = Machine(START + YEAR)
     machine.clock.hear("stream", time_ns=START + YEAR, is_doubted=True)
