@@ -3,6 +3,7 @@
 import base64
 import os
 import signal
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -10,9 +11,10 @@ import trio
 from tests.cluster.mqtt.test_topologies import ONE_STORE, leaf_and_hub, node, wait_until_linked
 from tests.kit.clusters import connected_client
 from tests.kit.eventually import pace
+from tests.kit.gateway_peer import gateway_config, gateway_port
 from tests.kit.jetstream import header_block, jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
-from tests.kit.jetstream_superclusters import Supercluster
+from tests.kit.jetstream_superclusters import ACCOUNTS, Supercluster
 from tests.kit.mqtt import mqtt_block, mqtt_config, unique
 from tests.kit.raw_mqtt import DUP, PUBACK, PUBREC, ack, raw_mqtt
 from tests.kit.servers import ServerKind, running_server
@@ -305,6 +307,58 @@ async def test_publisher_waits_for_a_stream_in_another_cluster(fleet):
             assert (await js.publish(f"{name}.a", b"4", "Nmqtt-Qos: 1"))["stream"] == name
 
 
+@asynccontextmanager
+async def behind_gateway(near, far):
+    """Run two servers with these configurations as two clusters."""
+    async with running_server(ServerKind.NATSFLEET, config=far + gateway_config(name="A")) as a:
+        link = gateway_config(name="B", remotes={"A": await gateway_port(a)})
+        async with running_server(ServerKind.NATSFLEET, config=near + link) as b:
+            await wait_until_linked(a, b)
+            yield b, a
+
+
+async def test_cluster_without_jetstream_waits_for_the_streams_of_a_single_server():
+    async with behind_gateway(node("b"), node("a", domain="")) as (near, far), jetstream_client(far) as js:
+        for qos in (1, 2):
+            name = unique()
+            await js.create_stream(name, max_msgs=2, discard="new")
+            await wait_until_linked(near, far)
+            await check_full_stream(near, js, name, qos)
+
+
+async def test_cluster_without_jetstream_waits_for_the_streams_of_a_supercluster(fleet, mqtt5):
+    sites, login = Supercluster(fleet, A=1, B=2), mqtt_block(PATIENT) + "\nno_auth_user: app\n"
+    sites.start("A", "B", more=login)
+    remotes = {"A": sites.gateway_ports["a1"], "B": sites.gateway_ports["b1"]}
+    fleet.start("c1", ACCOUNTS + login + gateway_config(name="C", remotes=remotes))
+    await sites.wait_for_group("A", "B")
+    broker = await sites.server("c1")
+    device = await mqtt5(broker)
+    async with jetstream_client(broker, "app") as js:
+        for cluster, replicas in (("A", 1), ("B", 1), ("B", 2)):
+            name = unique()
+            config = {"num_replicas": replicas, "placement": {"cluster": cluster}, "max_msgs": 20, "discard": "new"}
+            await sites.create("a1", name, subjects=[f"{name}.>"], **config)
+            await js.wait_for_stream_interest(f"{name}.a")
+            payloads = [b"%d" % number for number in range(20)]
+            async with trio.open_nursery() as nursery:
+                if replicas > 1:
+                    nursery.start_soon(sites.api, "b1", f"STREAM.LEADER.STEPDOWN.{name}")
+                codes = [await device.publish(f"{name}/a", payload, 2) for payload in payloads]
+            assert await read_stream(js, name) == payloads, config
+            assert not any(codes)
+            assert await device.publish(f"{name}/a", "refused", 1) == QUOTA_EXCEEDED
+
+
+async def test_cluster_with_jetstream_does_not_depend_on_a_separate_one_behind_a_gateway(mqtt5):
+    async with behind_gateway(node("b", domain="b"), node("a", domain="a")) as (near, far), jetstream_client(far) as js:
+        await js.create_stream("S", max_msgs=1, discard="new")
+        await wait_until_linked(near, far)
+        device = await mqtt5(near)
+        assert [await device.publish("S/a", payload, 1) for payload in "12"] == [0, 0]
+        await js.wait_for_messages("S", 1)
+
+
 HUB = node("hub", domain="hub")
 LEAFNODE = node("leaf", mqtt="js_domain: hub")
 
@@ -412,7 +466,7 @@ async def test_nats_publisher_with_qos_gets_the_refusal_of_the_stream(server, mq
         await check_nats_publisher(js, js, await mqtt5(server))
 
 
-@pytest.mark.parametrize("topology", ["routers", "hub-domain"])
+@pytest.mark.parametrize("topology", ["routers", "hub-domain", "gateways"])
 async def test_nats_publisher_with_qos_gets_the_refusal_of_a_remote_stream(topology, tmp_path, mqtt5):
     async with (
         ONE_STORE[topology](tmp_path) as (near, far),

@@ -24,7 +24,10 @@ impl Engine {
                 self.routes.attach(slot);
                 self.start_interest_job(Job::AdvertiseToRoute { slot, cursor: Default::default() });
             }
-            ConnKind::JetStream => self.jetstream.attach(&mut self.conns, slot),
+            ConnKind::JetStream => {
+                self.claims.has_own_jetstream = true;
+                self.jetstream.attach(&mut self.conns, slot);
+            }
             // The control lines of a role link rely on following all of its interest.
             ConnKind::Router | ConnKind::Sibling => {
                 self.routes.attach(slot);

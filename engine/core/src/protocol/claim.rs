@@ -104,6 +104,11 @@ pub(crate) fn split_announcement(queue: Option<&[u8]>) -> Option<(&[u8], &[u8])>
 pub(crate) struct GroupKey(pub u64);
 
 impl GroupKey {
+    /// Returns the key of a group whose meta group is unknown, because no claim of it is.
+    pub(crate) fn unclaimed(number: u32) -> Self {
+        Self(u64::from(number))
+    }
+
     pub(crate) fn number(self) -> u32 {
         self.0 as u32
     }

@@ -9,7 +9,7 @@ use crate::subjects::sublist::{MatchResult, PeerTarget};
 
 /// Each clustered jetstream_node subscribes to this subject with a queue name that identifies its meta group. Nothing
 /// is published on it: the interest alone informs every router, including those without JetStream.
-const META_GROUP_SUBJECT: &[u8] = b"$NF.META";
+pub(crate) const META_GROUP_SUBJECT: &[u8] = b"$NF.META";
 /// The members of a nats-server meta group subscribe to this subject for its elections.
 const NATS_SERVER_META_SUBJECT: &[u8] = b"$NRG.V._meta_";
 pub(crate) const DIRECT_GET_QUEUE: &[u8] = b"_sys_";

@@ -55,6 +55,12 @@ fn is_change(message: &Message<'_>) -> bool {
     }
 }
 
+/// Whether the marks keep a message from a group. A sender that sees no claim knows only the group's number.
+fn is_excluded(marks: &[Mark], group: GroupKey) -> bool {
+    let has_number = !group.is_swap() && marks.contains(&Mark::Not(GroupKey::unclaimed(group.number())));
+    has_number || marks.contains(&Mark::Not(group))
+}
+
 /// Returns the subject on which a stream's leader claims the API requests about it.
 pub(super) fn api_claim_of(stream: &[u8]) -> Vec<u8> {
     [API_CLAIM_SUBJECT, b".", stream].concat()
@@ -96,7 +102,8 @@ impl Engine {
         let skips_nodes = is_answered && self.is_unwatched(message.account, message.subject);
         let served_hub = self.find_served_hub(message);
         marks.extend(served_hub.map(|_| Mark::NotForHub));
-        let copy_marks = CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream);
+        let served_gateways = skipped.map(|stream| self.list_gateways_to(stream)).unwrap_or_default();
+        let copy_marks = CopyMarks::new(&marks, skips_nodes).skipping_stream(skips_stream, served_gateways);
         let skips_link = skipped.is_some() && self.has_no_other_stream(message.account, message.subject);
         self.claims.marks = Some(copy_marks.skipping_hub_stream(served_hub).skipping_link(skips_link));
         let (receivers, has_services) = self.dispatch(local, message, match_id, requester);
@@ -147,7 +154,7 @@ impl Engine {
                 leaders.push((Mark::For(holder.claim.group), Leader::Behind(holder)));
             }
         }
-        leaders.retain(|(mark, _)| mark.addressee().is_none_or(|group| !marks.contains(&Mark::Not(group))));
+        leaders.retain(|(mark, _)| mark.addressee().is_none_or(|group| !is_excluded(marks, group)));
         let has_other_clusters = || self.gateways.outbound().iter().any(|&slot| shares_meta_group(&self.conns, slot));
         let is_request = requester.is_some_and(|requester| requester != SYSTEM_COPY) && !marks.contains(&Mark::Asked);
         let is_decided_here = is_first && !(is_from_gateway && has_other_clusters());
@@ -274,6 +281,9 @@ impl Engine {
         let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
         let mut marks = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b""));
         let Some((mark, group)) = marks.find_map(|mark| Some((mark, mark.addressee()?))) else { return false };
+        if self.pass_to_unclaimed_stream(message, mark) {
+            return true;
+        }
         let holder = match message.from_kind {
             // The sender has chosen this node, and a leader that hands over waits for such messages.
             ConnKind::Route if self.is_too_late(message, group) => {

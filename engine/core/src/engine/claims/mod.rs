@@ -1,6 +1,7 @@
 //! Follows claims, suspends them, and keeps the interest of a group that has no leader (`docs/design/raft.md#claims`).
 
 mod delivery;
+mod gateway_streams;
 mod hub_streams;
 mod output;
 mod streams;
@@ -37,6 +38,8 @@ pub(super) struct ClaimState {
     skips_acking_streams: bool,
     /// Set with it if the stream of a hub has got one too.
     skips_hub_stream: bool,
+    /// This node has JetStream, although its jetstream_node may be restarting.
+    pub has_own_jetstream: bool,
     /// Messages whose senders are yet to get an error.
     refused: Vec<delivery::Refusal>,
 }

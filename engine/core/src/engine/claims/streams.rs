@@ -12,12 +12,18 @@ use crate::role_link::supercluster::shares_meta_group;
 pub(in crate::engine) struct AckingStream {
     pub group: GroupKey,
     /// The connection that has announced it.
-    announcer: u32,
+    pub(super) announcer: u32,
+    /// It is behind that gateway, and this cluster has no JetStream.
+    pub(super) is_foreign: bool,
 }
 
 impl Engine {
     /// Returns the stream of this meta group that stores a subject of its own account, unless it has `no_ack`.
+    /// A cluster without JetStream looks behind its gateways.
     pub(in crate::engine) fn find_acking_stream(&self, account_id: u32, subject: &[u8]) -> Option<AckingStream> {
+        if self.relies_on_gateways() {
+            return self.find_stream_behind_gateway(account_id, subject);
+        }
         let account = self.accounts.get(account_id)?;
         let mut newest: Option<(u32, Announcement<'_>, u32)> = None;
         self.subs.for_each_match(account, subject, |_, sub| {
@@ -37,12 +43,16 @@ impl Engine {
         // Without claims the meta group's ID is unknown, and only the number matters.
         let claimed = self.claims.table.group_for(account_id, &api_claim_of(announced.stream));
         let group = claimed.unwrap_or(GroupKey(0)).with_number(number);
-        Some(AckingStream { group, announcer })
+        Some(AckingStream { group, announcer, is_foreign: false })
     }
 
     /// Sends a message to `stream` alone, or keeps it for its next leader. Returns false if it had no receiver.
     pub(in crate::engine) fn send_to_stream(&mut self, message: &Message<'_>, stream: AckingStream) -> bool {
         let mark = Mark::For(stream.group);
+        if stream.is_foreign {
+            self.send_copy(message, mark, stream.announcer);
+            return true;
+        }
         if let Some(leader) = self.claims.table.leader(stream.group, |holder| self.is_usable(holder)) {
             self.send_or_wait(message, mark, leader);
             return true;

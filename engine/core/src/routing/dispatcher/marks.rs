@@ -29,6 +29,8 @@ pub(crate) struct CopyMarks {
     pub(super) awaits_swap: bool,
     /// The stream of the subject has got a copy of its own from this node.
     skips_stream: bool,
+    /// The client IDs of the gateways that lead to that stream's JetStream, if this cluster has none.
+    served_gateways: Vec<u64>,
     /// The client ID of the connection behind which a hub's stream has got such a copy.
     served_hub: Option<u64>,
     /// This node's jetstream_node would only drop such a copy.
@@ -46,11 +48,19 @@ impl CopyMarks {
             // Writing to a string cannot fail.
             _ = write!(list, "{mark}");
         }
-        Self { list, skips_nodes, awaits_swap, skips_stream: false, served_hub: None, skips_link: false }
+        Self {
+            list,
+            skips_nodes,
+            awaits_swap,
+            skips_stream: false,
+            served_gateways: Vec::new(),
+            served_hub: None,
+            skips_link: false,
+        }
     }
 
-    pub(crate) fn skipping_stream(self, skips_stream: bool) -> Self {
-        Self { skips_stream, ..self }
+    pub(crate) fn skipping_stream(self, skips_stream: bool, served_gateways: Vec<u64>) -> Self {
+        Self { skips_stream, served_gateways, ..self }
     }
 
     pub(crate) fn skipping_hub_stream(self, served_hub: Option<u64>) -> Self {
@@ -65,7 +75,9 @@ impl CopyMarks {
     pub(super) fn listed_for(&self, conn: &Conn) -> Option<&[u8]> {
         let is_marked = match &conn.gateway {
             // Another meta group may have a stream with the same number.
-            Some(gateway) if self.skips_stream && !gateway.shares_meta_group => false,
+            Some(gateway) if self.skips_stream && !gateway.shares_meta_group => {
+                self.served_gateways.contains(&conn.admission.cid)
+            }
             _ if self.served_hub == Some(conn.admission.cid) => true,
             _ => conn.follows_claims() || (self.skips_stream && conn.kind == ConnKind::Sibling),
         };
