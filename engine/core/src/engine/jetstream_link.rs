@@ -2,7 +2,7 @@
 
 use crate::engine::Engine;
 use crate::protocol::{GatewayReply, Message};
-use crate::rights::stores_deliveries;
+use crate::rights::{stores_deliveries, stores_pulled};
 use crate::role_link::api_interest::LOCAL_API_PREFIX;
 use crate::role_link::watches::{may_be_remote_api, Destination, Key, Watch};
 use crate::role_link::Throttled;
@@ -60,7 +60,10 @@ impl Engine {
                     && !stores_deliveries(&self.accounts, &self.subs, to.account, &to.subject, watch.is_confined)
             }
             Key::Responder(_) => self.may_have_responder(to),
-            Key::Inbox(..) => self.has_interest(to),
+            Key::Inbox(..) => {
+                self.has_interest(to)
+                    && !stores_pulled(&self.accounts, &self.subs, to.account, &to.subject, watch.is_confined)
+            }
         });
         self.jetstream.report_watch(&mut self.conns, key, &watch, destination, interested);
     }

@@ -89,8 +89,11 @@ impl Engine {
     ) -> Verdict {
         let Some(sender) = self.sender(message.from, requester) else { return Verdict::Allowed };
         let request = to_parts(remote, message.header_bytes, message.body);
-        let pull = sender.check_pull(remote, message.reply);
-        match pull.and_then(|()| sender.check_import(exporter, request, !message.reply.is_empty())) {
+        let outcome = sender
+            .check_pull(remote, message.reply)
+            .and_then(|()| sender.check_import(exporter, request, !message.reply.is_empty()))
+            .and_then(|()| sender.confine_pull(request, message.reply));
+        match outcome {
             Ok(()) => Verdict::Allowed,
             Err(Refusal::Unconfined { .. }) => Verdict::Confined(with_confined(request.headers)),
             Err(refusal) => {

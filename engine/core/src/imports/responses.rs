@@ -47,6 +47,8 @@ pub(crate) struct PendingResponse {
     pub import: Option<ServiceImportSpec>,
     /// Set if latency is tracked, which implies a single response.
     pub sample: Option<Box<LatencySample>>,
+    /// The request is a pull whose sender could not publish to `reply`.
+    pub is_confined_pull: bool,
 }
 
 impl PendingResponse {
@@ -295,6 +297,7 @@ mod tests {
 
     fn request(account: u32, response_type: ResponseType) -> PendingResponse {
         PendingResponse {
+            is_confined_pull: false,
             responder_account: 1,
             account,
             reply: b"inbox".as_slice().into(),

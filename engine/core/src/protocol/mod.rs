@@ -2,7 +2,7 @@
 
 pub(crate) mod claim;
 pub mod client;
-pub(crate) mod confined_header;
+pub mod confined_header;
 mod conn_kind;
 pub mod connect;
 pub mod error_codes;

@@ -22,8 +22,8 @@ const REMOVED: [&[u8]; 7] = [
     // A nats-server delivers a retained message under the topic that this names.
     b"Nmqtt-RTopic",
 ];
-/// Exceptions that give no rights. They end cycles of sources, and mark the stale answer to a direct get.
-const KEPT: [&[u8]; 2] = [b"Natsfleet-Source-Hops", b"Natsfleet-Stale"];
+/// Exceptions that give no rights. They confine a request, end cycles of sources, and mark the stale answer to a direct get.
+const KEPT: [&[u8]; 3] = [b"Natsfleet-Confined", b"Natsfleet-Source-Hops", b"Natsfleet-Stale"];
 const CLAIM_BYTES_MAX: usize = 1024;
 const STREAM_SOURCE: &[u8] = b"Nats-Stream-Source";
 const ROLLUP: &[u8] = b"Nats-Rollup";

@@ -19,4 +19,4 @@ mod withdrawn_subjects;
 
 pub(crate) use self::sender::{Refusal, Sender};
 pub(crate) use self::storing::Storing;
-pub(crate) use self::stream_subjects::{may_hide_stream, stores_deliveries, StreamSubjects};
+pub(crate) use self::stream_subjects::{may_hide_stream, stores_deliveries, stores_pulled, StreamSubjects};

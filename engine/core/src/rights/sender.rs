@@ -4,7 +4,7 @@ use super::api_demands::list_api_demands;
 use super::demands::{list_header_demands, Demand};
 use super::stream_subjects::{
     announces_rollups, announces_work_queue, announcing_queue, is_catch_all, may_hide_stream, queue_of,
-    records_inboxes, stores_deliveries, StreamSubjects, INBOX_PREFIX,
+    records_inboxes, stores_deliveries, StreamSubjects, INBOX_PREFIX, SERVICE_REPLY_PREFIX,
 };
 use crate::accounts::Accounts;
 use crate::connections::{is_reserved, Conn, Connections, Sub, Subscriptions};
@@ -13,12 +13,13 @@ use crate::protocol::claim::{LinkedStream, NO_SUBJECTS};
 use crate::protocol::{ConnKind, GatewayReply};
 use crate::role_link::api_interest::LOCAL_API_PREFIX;
 use crate::routing::ack_subject;
-use crate::subjects::reserved::{api_request, is_api, is_consumer_feedback, is_jetstream_subscription};
+use crate::subjects::reserved::{
+    api_request, is_api, is_consumer_feedback, is_delivery, is_jetstream_subscription, is_pull,
+};
 use crate::subjects::subject;
 
 /// A check refuses a subject that leads through more service imports than this.
 pub(super) const SERVICE_IMPORTS_MAX: u32 = 64;
-const SERVICE_REPLY_PREFIX: &[u8] = b"_R_.";
 const DELIVER_SETTING: &str = "the deliver subject";
 
 /// Why a message is not published.
@@ -119,9 +120,28 @@ impl Sender<'_> {
             });
             outcome?;
         }
-        let Some(request) = api_request(message.subject) else { return Ok(()) };
-        self.check_pull(message.subject, reply)?;
-        self.check_api_request(account, checked, request, message)
+        if let Some(request) = api_request(message.subject) {
+            self.check_pull(message.subject, reply)?;
+            self.check_api_request(account, checked, request, message)?;
+        }
+        self.confine_pull(message, reply)
+    }
+
+    /// A pull request can wait until a stream takes its reply subject. This must be the last check of a message, because
+    /// one that is confined is published.
+    pub(crate) fn confine_pull(&self, message: Parts<'_>, reply: &[u8]) -> Result<(), Refusal> {
+        if reply.is_empty() || reply.starts_with(INBOX_PREFIX) || reply.starts_with(SERVICE_REPLY_PREFIX) {
+            return Ok(());
+        }
+        let pulls = is_pull(message.subject) || (is_delivery(message.subject) && message.payload.starts_with(b"+NXT"));
+        if !pulls || !self.may_gain_stream(self.account, reply) {
+            return Ok(());
+        }
+        // A confined request does not notice a stream behind a service import.
+        if self.is_imported_service(reply) {
+            return Err(Refusal::Reply(reply.to_vec()));
+        }
+        Err(Refusal::Unconfined { setting: "this pull request", subject: reply.to_vec() })
     }
 
     /// A service that is sent a pulled message responds to its ack subject.

@@ -15,6 +15,7 @@ use crate::subjects::subject;
 
 /// The first token of an inbox starts with this, by the convention of the client libraries.
 pub(super) const INBOX_PREFIX: &[u8] = b"_INBOX";
+pub(super) const SERVICE_REPLY_PREFIX: &[u8] = b"_R_.";
 
 #[derive(Debug, Default)]
 pub(crate) struct StreamSubjects {
@@ -73,6 +74,18 @@ pub(crate) fn stores_deliveries(
         accounts.for_each_importer(account, subject, |importer, local| is_stored |= is_stored_in(importer, local));
     }
     is_stored
+}
+
+/// Like `stores_deliveries`, for the reply subject of a pull request. One that a service import has made is judged by the
+/// router that knows the original.
+pub(crate) fn stores_pulled(
+    accounts: &Accounts,
+    subs: &Subscriptions,
+    account: u32,
+    reply: &[u8],
+    is_confined: bool,
+) -> bool {
+    !reply.starts_with(SERVICE_REPLY_PREFIX) && stores_deliveries(accounts, subs, account, reply, is_confined)
 }
 
 /// Whether interest may be that of a stream which is not announced by name. It is that of `conn`, or of a leafnode behind it.

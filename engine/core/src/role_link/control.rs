@@ -3,6 +3,7 @@
 //! The upper 32 bits of an `id` are the stream's Raft group; the router treats the lower bits as opaque.
 
 use crate::protocol::claim::GroupKey;
+use crate::role_link::stream_output::InboxProbe;
 
 /// A subject in an account, with the queue group that must be subscribed to it, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,8 +23,8 @@ pub(super) enum Control<'a> {
     /// To the router: cancel a watch.
     Unwatch { id: u64 },
     /// To the router: report if a waiting pull request's inbox loses interest in the next few seconds.
-    /// If it `was_gone`, report if the interest returns.
-    Probe { id: u64, address: Address<'a>, was_gone: bool },
+    /// If it was gone, report if the interest returns.
+    Probe { id: u64, address: Address<'a>, probe: InboxProbe },
     /// To the router: report as `Present` the inboxes that were probed for this group when an earlier link ended.
     Orphans { id: u64 },
     /// To the router: stop advertising a subscription, but keep forwarding messages that other servers have already
@@ -60,7 +61,11 @@ impl<'a> Control<'a> {
                 Self::Watch { id, address: parse_address(tokens)?, is_confined: verb != b"WATCH" }
             }
             b"UNWATCH" => Self::Unwatch { id },
-            b"PROBE" | b"AWAITINBOX" => Self::Probe { id, address: parse_address(tokens)?, was_gone: verb != b"PROBE" },
+            b"PROBE" | b"PROBECONFINED" | b"AWAITINBOX" | b"AWAITCONFINED" => {
+                let probe =
+                    InboxProbe { was_gone: verb.starts_with(b"AWAIT"), is_confined: verb.ends_with(b"CONFINED") };
+                Self::Probe { id, address: parse_address(tokens)?, probe }
+            }
             b"ORPHANS" => Self::Orphans { id },
             b"DRAIN" => Self::Drain { address: parse_address(tokens)? },
             b"UNDELIVERED" => Self::Undelivered { id },
@@ -81,8 +86,14 @@ impl<'a> Control<'a> {
                 (if is_confined { "WATCHCONFINED" } else { "WATCH" }, id, tokens(address))
             }
             Self::Unwatch { id } => ("UNWATCH", id, [None; 3]),
-            Self::Probe { id, address, was_gone } => {
-                (if was_gone { "AWAITINBOX" } else { "PROBE" }, id, tokens(address))
+            Self::Probe { id, address, probe } => {
+                let verb = match (probe.was_gone, probe.is_confined) {
+                    (false, false) => "PROBE",
+                    (false, true) => "PROBECONFINED",
+                    (true, false) => "AWAITINBOX",
+                    (true, true) => "AWAITCONFINED",
+                };
+                (verb, id, tokens(address))
             }
             Self::Orphans { id } => ("ORPHANS", id, [None; 3]),
             Self::Drain { address } => ("DRAIN", 0, tokens(address)),
@@ -177,8 +188,10 @@ mod tests {
             Control::Watch { id: 1, address: Address { queue: Some(b"q"), ..address }, is_confined: false },
             Control::Watch { id: 1, address, is_confined: true },
             Control::Unwatch { id: 2 },
-            Control::Probe { id: 3, address, was_gone: false },
-            Control::Probe { id: 3, address, was_gone: true },
+            Control::Probe { id: 3, address, probe: InboxProbe::default() },
+            Control::Probe { id: 3, address, probe: InboxProbe { was_gone: false, is_confined: true } },
+            Control::Probe { id: 3, address, probe: InboxProbe { was_gone: true, is_confined: false } },
+            Control::Probe { id: 3, address, probe: InboxProbe { was_gone: true, is_confined: true } },
             Control::Orphans { id: 3 },
             Control::Drain { address },
             Control::Undelivered { id: 4 },

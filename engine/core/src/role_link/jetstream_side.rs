@@ -20,7 +20,7 @@ use crate::role_link::stream_input::{
     Capacity, Intake, Record, Rejected, RejectionCause, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
 };
 use crate::role_link::stream_output::{
-    decode_messages, MessageWriter, OutgoingMessage, DIRECT_ACCOUNT, FORWARD_ACCOUNT,
+    decode_messages, InboxProbe, MessageWriter, OutgoingMessage, DIRECT_ACCOUNT, FORWARD_ACCOUNT,
 };
 use crate::role_link::trace::{TraceControl, REPORT_ACCOUNT};
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
@@ -228,10 +228,8 @@ impl RouterLink {
                 if record.subject.is_empty() {
                     self.send_to_router(conns, &Control::Orphans { id: record.watch }.encode());
                 } else if let Some(address) = address_of(accounts, record.account, record.subject, None) {
-                    self.send_to_router(
-                        conns,
-                        &Control::Probe { id: record.watch, address, was_gone: !record.payload.is_empty() }.encode(),
-                    );
+                    let probe = InboxProbe::decode(record.payload);
+                    self.send_to_router(conns, &Control::Probe { id: record.watch, address, probe }.encode());
                 }
                 continue;
             }

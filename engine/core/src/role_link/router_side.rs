@@ -139,14 +139,15 @@ impl JetStreamLink {
                 watches.insert(Key::of_watch(id), Watch { is_confined, ..watch(address, None, None) })
             }
             Some(Control::Unwatch { id }) => drop(watches.remove(&Key::of_watch(id))),
-            Some(Control::Probe { id, address, was_gone }) => {
+            Some(Control::Probe { id, address, probe }) => {
                 let key = Key::Inbox(id, address.subject.into());
-                let before = if was_gone {
+                let before = if probe.was_gone {
                     Some(false)
                 } else {
                     watches.get(&key).and_then(|watch| watch.interested.map(|_| true))
                 };
-                watches.insert(key, watch(address, before, Some(now_ns + PROBE_NS)));
+                let renewed = watch(address, before, Some(now_ns + PROBE_NS));
+                watches.insert(key, Watch { is_confined: probe.is_confined, ..renewed });
             }
             Some(Control::Orphans { id }) => {
                 for subject in &self.orphans.remove(&group_of(id)).unwrap_or_default() {

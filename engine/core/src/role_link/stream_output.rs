@@ -32,12 +32,34 @@ pub fn begin_forward(out: &mut Vec<u8>, account: u32, group: u32) -> MessageWrit
     MessageWriter::begin(out, FORWARD_ACCOUNT, u64::from(group) << 32 | u64::from(account))
 }
 
-/// Asks the router to report if `subject` has no interest or loses it soon, or gains it if it `was_gone`. The report carries
+/// What the router must know to watch the inbox of a pull request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct InboxProbe {
+    /// The router has reported that the inbox has no interest.
+    pub was_gone: bool,
+    /// The sender of the request could not publish to the inbox, so it has no interest while a stream stores it.
+    pub is_confined: bool,
+}
+
+impl InboxProbe {
+    const WAS_GONE: u8 = 1;
+    const IS_CONFINED: u8 = 2;
+
+    /// Reads the payload that `push_probe` has written.
+    pub(crate) fn decode(payload: &[u8]) -> Self {
+        Self { was_gone: payload.contains(&Self::WAS_GONE), is_confined: payload.contains(&Self::IS_CONFINED) }
+    }
+}
+
+/// Asks the router to report if `subject` has no interest or loses it soon, or gains it if it was gone. The report carries
 /// `watch`. An empty subject asks for the inboxes that the router has watched for the group's previous process.
-pub fn push_probe(out: &mut Vec<u8>, account: u32, watch: u64, subject: &[u8], was_gone: bool) {
-    let mut probe = MessageWriter::begin(out, account | PROBE_FLAG, watch);
-    probe.subject(|out| out.extend_from_slice(subject));
-    probe.payload(|out| out.extend(was_gone.then_some(1)));
+pub fn push_probe(out: &mut Vec<u8>, account: u32, watch: u64, subject: &[u8], probe: InboxProbe) {
+    let mut message = MessageWriter::begin(out, account | PROBE_FLAG, watch);
+    message.subject(|out| out.extend_from_slice(subject));
+    message.payload(|out| {
+        out.extend(probe.was_gone.then_some(InboxProbe::WAS_GONE));
+        out.extend(probe.is_confined.then_some(InboxProbe::IS_CONFINED));
+    });
 }
 
 /// Writes one message and finalizes it on drop. Write the parts in order: subject, reply, headers, payload. Omitted
@@ -254,7 +276,7 @@ mod tests {
     #[test]
     fn probe_has_only_subject() {
         let mut out = Vec::new();
-        push_probe(&mut out, 7, 1 << 40, b"x", false);
+        push_probe(&mut out, 7, 1 << 40, b"x", InboxProbe::default());
         let message = decode_messages(&out).next().unwrap();
         assert_eq!((message.account, message.watch, message.is_probe), (7, 1 << 40, true));
         assert_eq!([message.subject, message.headers, message.payload], [&b"x"[..], b"", b""]);

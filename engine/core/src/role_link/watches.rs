@@ -46,7 +46,7 @@ pub(crate) struct Watch {
     pub account: Box<[u8]>,
     pub subject: Box<[u8]>,
     pub queue: Option<Box<[u8]>>,
-    /// The creator of the consumer could not publish to its deliver subject.
+    /// The creator of the consumer, or the sender of the pull request, could not publish to the subject.
     pub is_confined: bool,
     /// `None` if the account is unknown or the subject cannot be resolved.
     pub destination: Option<Destination>,

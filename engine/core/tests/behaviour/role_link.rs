@@ -255,7 +255,7 @@ fn probe_reports_lost_inbox_immediately() {
     let mut node = Node::new();
     node.client_send("SUB inbox 1\r\n");
     let mut sent = Vec::new();
-    push_probe(&mut sent, 0, WATCH, b"inbox", false);
+    push_probe(&mut sent, 0, WATCH, b"inbox", Default::default());
     node.jetstream.publish_streams(&sent, 3);
     assert_eq!(node.take_records(), []);
     node.client_send("UNSUB 1\r\n");

@@ -2,9 +2,9 @@
 //!
 //! The caller drains and reuses these flat buffers, so there is no allocation per message.
 
-use natsfleet_core::role_link::stream_output::push_probe;
 pub(crate) use natsfleet_core::role_link::stream_output::MessageWriter;
 pub use natsfleet_core::role_link::stream_output::{decode_messages, OutgoingMessage};
+use natsfleet_core::role_link::stream_output::{push_probe, InboxProbe};
 
 use super::{ApiError, CommandReply, Notification};
 
@@ -77,14 +77,14 @@ impl Effects {
         builder.payload(|out| out.extend_from_slice(payload));
     }
 
-    /// Checks for interest in `subject`. The watch ID is reported back if there is none, or if it `was_gone` and returns.
-    pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8], was_gone: bool) {
-        push_probe(&mut self.outgoing, address.account, address.watch, subject, was_gone);
+    /// Checks for interest in `subject`. The watch ID is reported back if there is none, or if it was gone and returns.
+    pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8], probe: InboxProbe) {
+        push_probe(&mut self.outgoing, address.account, address.watch, subject, probe);
     }
 
     /// Has the router report the inboxes that it has watched for this stream before the role restarted.
     pub(crate) fn ask_for_orphans(&mut self, address: Address) {
-        push_probe(&mut self.outgoing, address.account, address.watch, b"", false);
+        push_probe(&mut self.outgoing, address.account, address.watch, b"", InboxProbe::default());
     }
 
     /// Starts a message. Write its parts in order: subject, reply, headers, payload. Omitted parts are empty.

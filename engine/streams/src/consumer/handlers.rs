@@ -1,5 +1,6 @@
 //! Handlers for pull requests, acks, flow control responses and interest changes.
 
+use natsfleet_core::protocol::confined_header::{is_confined, is_set_aside};
 use natsfleet_core::subjects::permissions::ReadScope;
 
 use super::ack::{AckKind, AckSubject};
@@ -118,6 +119,7 @@ impl Consumer {
             }
         };
         request.read_scope = scope.map(|scope| scope.0.into());
+        request.is_confined = is_confined(message.headers);
         if !self.refresh_pin(&request, ctx.now_ns) {
             return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
         }
@@ -146,6 +148,9 @@ impl Consumer {
         request.is_held = self.leader.holds.covers(inbox);
         request.number = self.leader.requests;
         self.leader.waiting.list.push_back(request);
+        if is_set_aside(message.headers) {
+            self.leader.waiting.set_aside(inbox, ctx.now_ns);
+        }
     }
 
     /// Counts the messages that wait for redelivery. It may stop at `enough`.

@@ -1,7 +1,8 @@
 //! Pull requests: parsing, validation and the wait queue.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
+use natsfleet_core::protocol::confined_header::{with_confined, SET_ASIDE_BLOCK};
 use natsfleet_core::subjects::permissions::ReadScope;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -68,6 +69,8 @@ pub(super) struct PullRequest {
     pub(super) priority: u8,
     /// A router holds the inbox, so the request is passed over.
     pub(super) is_held: bool,
+    /// The requester could not publish to the inbox, so the request is set aside while a stream stores that.
+    pub(super) is_confined: bool,
     /// The followers were sent its inbox.
     pub(super) is_noted: bool,
     /// The requester's encoded `ReadScope`, unless it may read every subject.
@@ -107,6 +110,7 @@ impl PullRequest {
             min_ack_pending: options.min_ack_pending.max(0) as u64,
             priority: if is_json { options.priority as u8 } else { u8::MAX },
             is_held: false,
+            is_confined: false,
             is_noted: false,
             read_scope: None,
         })
@@ -144,6 +148,19 @@ impl PullRequest {
             priority: self.priority.into(),
         };
         serde_json::to_string(&options).unwrap_or_default()
+    }
+
+    /// Returns the headers with which the request goes to the next leader, which may be none.
+    pub(super) fn headers(&self, stays_aside: bool) -> Vec<u8> {
+        let block = match (self.is_confined, stays_aside) {
+            (_, true) => SET_ASIDE_BLOCK.to_vec(),
+            (true, false) => with_confined(b""),
+            (false, false) => Vec::new(),
+        };
+        match self.read_scope.as_deref() {
+            Some(scope) => ReadScope(scope).append_to(&block),
+            None => block,
+        }
     }
 
     /// Returns the remaining messages and bytes.
@@ -245,10 +262,10 @@ impl WaitQueue {
     }
 
     /// Forgets the requests whose client has not come back, and calls `probe` for those whose watch must be renewed.
-    pub(super) fn tick_absent(&mut self, now_ns: i64, mut probe: impl FnMut(&[u8])) {
+    pub(super) fn tick_absent(&mut self, now_ns: i64, mut probe: impl FnMut(&PullRequest)) {
         self.absent.retain(|each| each.until_ns > now_ns);
         for each in self.absent.iter_mut().filter(|each| each.request.watch_due_ns <= now_ns) {
-            probe(&each.request.inbox);
+            probe(&each.request);
             each.request.watch_due_ns = now_ns + WATCH_RENEW_NS;
         }
     }
@@ -266,6 +283,11 @@ impl WaitQueue {
     /// Iterates over the inboxes of all requests, including those that are set aside.
     pub(super) fn inboxes(&self) -> impl Iterator<Item = &[u8]> {
         self.list.iter().chain(self.absent.iter().map(|each| &each.request)).map(|request| &*request.inbox)
+    }
+
+    /// Returns the numbers of the confined requests that are set aside. A stream may be storing their inboxes.
+    pub(super) fn list_confined_absent(&self) -> BTreeSet<u32> {
+        self.absent.iter().filter(|each| each.request.is_confined).map(|each| each.request.number).collect()
     }
 
     /// Removes all requests, including those that are set aside.

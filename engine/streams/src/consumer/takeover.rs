@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use natsfleet_core::role_link::stream_output::InboxProbe;
+
 use super::ack::AckSubject;
 use super::{status, Consumer, ConsumerContext, Consumers, Ending};
 use crate::api::{AckPolicy, Address, Effects, Note, NoteKind, StreamSetup, WallClock};
@@ -182,7 +184,11 @@ impl Consumers {
         if takeover.has_subscribed {
             let inboxes = std::mem::take(clients).into_values().flat_map(|clients| clients.inboxes);
             for inbox in inboxes.filter(|inbox| !takeover.told.contains(inbox)) {
-                ctx.out.probe_interest(inherited_watch(ctx.setup), &inbox, true);
+                ctx.out.probe_interest(
+                    inherited_watch(ctx.setup),
+                    &inbox,
+                    InboxProbe { was_gone: true, is_confined: false },
+                );
             }
         }
         changed.into_iter().for_each(|number| self.wake(number));

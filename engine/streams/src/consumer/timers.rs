@@ -1,7 +1,6 @@
 //! Consumer timers: redelivery, heartbeats, pull expiry and inactivity.
 
-use natsfleet_core::role_link::stream_output::begin_forward;
-use natsfleet_core::subjects::permissions::ReadScope;
+use natsfleet_core::role_link::stream_output::{begin_forward, InboxProbe};
 
 use super::position::SequencePair;
 use super::pull::{PullRequest, NEVER, WATCH_RENEW_NS};
@@ -93,7 +92,10 @@ impl Consumer {
         }
         let watch = u64::from(ctx.setup.group) << 32 | u64::from(self.number);
         let address = Address { account: ctx.setup.account, watch };
-        self.leader.waiting.tick_absent(now_ns, |inbox| ctx.out.probe_interest(address, inbox, true));
+        self.leader.waiting.tick_absent(now_ns, |request| {
+            let probe = InboxProbe { was_gone: true, is_confined: request.is_confined };
+            ctx.out.probe_interest(address, &request.inbox, probe);
+        });
         self.leader.stale_deliveries.expire(now_ns).into_iter().for_each(|seq| self.release_key(seq));
         if self.leader.push.bound && self.leader.push.heartbeat_due_ns <= now_ns {
             self.announce_history(ctx);
@@ -152,7 +154,8 @@ impl Consumer {
                 request.heartbeat_due_ns = now_ns + request.heartbeat_ns;
             }
             if request.watch_due_ns <= now_ns {
-                ctx.out.probe_interest(Address { account, watch: group | u64::from(consumer) }, &request.inbox, false);
+                let probe = InboxProbe { was_gone: false, is_confined: request.is_confined };
+                ctx.out.probe_interest(Address { account, watch: group | u64::from(consumer) }, &request.inbox, probe);
                 request.watch_due_ns = now_ns + WATCH_RENEW_NS;
             }
             true
@@ -171,21 +174,21 @@ impl Consumer {
             message.subject(push_subject);
             message.payload(|out| out.extend(pin.encode(clock)));
         }
+        let confined_absent = self.leader.waiting.list_confined_absent();
         for request in self.leader.waiting.take_all() {
+            let stays_aside = confined_absent.contains(&request.number);
             if request.no_wait && request.delivered > 0 {
                 status::send(out, account, &request.inbox, "404 No Messages", None);
                 continue;
             }
             // The next leader starts the interval anew.
-            if request.heartbeat_ns > 0 {
+            if request.heartbeat_ns > 0 && !stays_aside {
                 status::send_heartbeat(out, account, &request.inbox, last, b"");
             }
             let mut message = begin_forward(&mut out.outgoing, account, setup.group);
             message.subject(push_subject);
             message.reply(|out| out.extend_from_slice(&request.inbox));
-            if let Some(scope) = request.read_scope.as_deref() {
-                message.headers(|out| out.extend(ReadScope(scope).append_to(b"")));
-            }
+            message.headers(|out| out.extend(request.headers(stays_aside)));
             message.payload(|out| out.extend(request.remainder(now_ns).bytes()));
         }
     }

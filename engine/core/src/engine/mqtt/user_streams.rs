@@ -103,6 +103,7 @@ impl Engine {
             return None;
         }
         let response = PendingResponse {
+            is_confined_pull: false,
             responder_account: to.account,
             account,
             reply: reply.into(),

@@ -15,11 +15,13 @@ use crate::imports::{
 };
 use crate::monitoring::{Event, Responder};
 use crate::protocol::client::Publish;
+use crate::protocol::confined_header::is_confined;
 use crate::protocol::publisher_header::stamp_bytes;
 use crate::protocol::trace_headers::{with_destination, with_trace_disabled, DISABLED};
 use crate::protocol::{ConnKind, GatewayReply, Message};
+use crate::rights::stores_pulled;
 use crate::routing::report_latency;
-use crate::subjects::reserved::{is_delivery, may_be_stream_output};
+use crate::subjects::reserved::{is_delivery, is_pull, may_be_stream_output};
 
 /// Lifetime of the reply subject of a response that itself expects a reply.
 const RESPONSE_REPLY_TTL_NS: u64 = 120_000_000_000;
@@ -171,6 +173,7 @@ impl Engine {
                 threshold_ns: service.spec.threshold_ns,
                 import: Some(service.spec.clone()),
                 sample,
+                is_confined_pull: is_pull(&remote) && is_confined(message.parts().0),
             },
         );
         let reply = open.as_ref().map_or(message.reply, |(_, subject)| subject);
@@ -197,6 +200,7 @@ impl Engine {
     /// If the trace continues into the exporting account, gives it a destination there.
     fn open_trace_return(&mut self, message: &Message<'_>, import: &ServiceImportSpec) -> Option<TraceReturn> {
         let response = PendingResponse {
+            is_confined_pull: false,
             reply: self.tracing.as_ref().filter(|tracing| !tracing.is_passive)?.destination.clone(),
             responder_account: import.exporter,
             account: message.account,
@@ -388,6 +392,11 @@ impl Engine {
         let bytes = if is_only_stamped { 0 } else { message.body.len() } + usize::from(is_delivery(message.reply));
         let found = self.services.responses.match_response(account, message.subject, bytes, now_ns);
         let Some((id, mut response)) = found else { return 0 };
+        if response.is_confined_pull
+            && stores_pulled(&self.accounts, &self.subs, response.account, &response.reply, true)
+        {
+            return 0;
+        }
         if let Some(mut sample) = response.sample.take() {
             sample.reply = message.subject.into();
             let responder = self.responder_of(message);
@@ -403,6 +412,7 @@ impl Engine {
                 threshold_ns: RESPONSE_REPLY_TTL_NS,
                 import: None,
                 sample: None,
+                is_confined_pull: false,
             },
         );
         let to_requester = AccountMessage {
