@@ -35,7 +35,7 @@ from natsfleet.shared.engine.events import (
     SlowConsumer,
 )
 from natsfleet.shared.engine.messages import REQUEST_TAG, Subscription
-from natsfleet.shared.engine.operations import HearHub
+from natsfleet.shared.engine.operations import HearHub, OverrulingTime
 from natsfleet.shared.files.atomic_write import CorruptFileError
 from natsfleet.shared.process.control import (
     AccountLookupDone,
@@ -85,6 +85,7 @@ RELOAD_FLUSH_TIMEOUT_S: Final = 2.0
 """How long a reload waits for the router to confirm the new subscriptions. The supervisor waits no longer either."""
 LAST_OUTPUT_TIMEOUT_S: Final = 1.0
 POLL_S: Final = 0.02
+CLUSTER_TIME_INTERVAL_S: Final = 1.0
 
 
 class JetStreamService:
@@ -199,6 +200,7 @@ class JetStreamService:
         core = self._core
         if not core.settings.standalone:
             nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.transfers)
+            nursery.start_soon(self._report_cluster_time, name="cluster time")
         if self._raft_connections is not None:
             nursery.start_soon(self._raft_connections.run, core.publisher.subjects.raft(core.leaders.local_id))
         if core.nodes.local.has_gateway and (system := core.publisher.system) is not None:
@@ -211,6 +213,13 @@ class JetStreamService:
             )
             # Interest and requests cross a gateway on different connections, so a request could overtake its inbox.
             core.requester.open_inbox(system, subjects.inbox_prefix(core.leaders.local_id))
+
+    async def _report_cluster_time(self) -> None:
+        """Keep the router from admitting expired credentials because this node's clock is behind."""
+        while True:
+            await trio.sleep(CLUSTER_TIME_INTERVAL_S)
+            if self._router.info.wants_cluster_time:
+                self._router.report_cluster_time(await self._core.store.operate(OverrulingTime()))
 
     def _start_loading_accounts(self, nursery: trio.Nursery) -> None:
         operators, system = self._plan.options.operators, self._core.publisher.system

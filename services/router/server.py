@@ -190,6 +190,7 @@ class Router:
         if self._config.directory.operator_mode or self._config.directory.callout is not None:
             self._start_jwt_expiry()
         self._start_role_links(self._system.start())
+        self._follow_cluster_time()
         if options.operators.has_dynamic_resolver:
             self._share_accounts()
         if layers.gateways is not None:
@@ -223,6 +224,12 @@ class Router:
         core.logins.expiries = expiries = ExpiryQueue()
         self._nursery.start_soon(close_expired_connections, expiries, core.engine, core.log, name="JWT expiry")
         self._nursery.start_soon(follow_activation_periods, core.imports, name="activation tokens")
+
+    def _follow_cluster_time(self) -> None:
+        """Credentials expire by the cluster's time if this node's clock is behind."""
+        if (expiries := self._core.logins.expiries) is not None:
+            # The timer replaces this callback each time that it waits.
+            self._roles.follow_cluster_time(lambda: expiries.on_earlier_deadline())
 
     def _apply_issuers(self, prepared: list[PreparedIssuer]) -> None:
         logins = self._core.logins
@@ -319,6 +326,11 @@ class Router:
                 list_routed=self._list_routed,
                 reload_leafnodes=self._reload_leafnodes,
             )
+            try:
+                self._site_settings.certificates.resume_holding()
+            except ValueError as error:
+                self._fail(str(error))
+                return
             self._site_settings.start(self._nursery)
 
     def _choose_leaf_options(self, options: Options) -> Options:
@@ -430,6 +442,7 @@ class Router:
         previous = self._config.options
         self._config.apply(options, config)
         self._apply_issuers(issuers)
+        self._follow_cluster_time()
         self._ocsp.apply(ocsp)
         self._cluster.reload(layers)
         self._listeners.apply(handshakers)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import os
-import time
 from typing import Final
 
 from natsfleet.router.accounts.import_installer import ImportInstaller
@@ -97,13 +96,16 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     )
     WALL_CLOCK.readings_ns()  # A step can only be noticed after a first reading.
     imports = ImportInstaller(
-        engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: time.time_ns() // SECOND
+        engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: WALL_CLOCK.login_time_ns() // SECOND
     )
     imports.install(before={}, after=config.imports)
     install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
     logins = Logins(
-        engine, log, wall_ns=time.time_ns, user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:]))
+        engine,
+        log,
+        wall_ns=WALL_CLOCK.login_time_ns,
+        user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:])),
     )
     connect_handler = ConnectHandler(
         engine=engine,

@@ -9,7 +9,7 @@ import pytest
 from tests.conformance.auth.test_jwt_users import USER, connect_as, expect_rejected
 from tests.kit.console import until_problem
 from tests.kit.eventually import eventually
-from tests.kit.jetstream_clusters import JetStreamCluster
+from tests.kit.jetstream_clusters import RECOVERY_S, ClusterSettings, JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
 from tests.kit.mqtt import mqtt_block, mqtt_config, mqtt_port
 from tests.kit.servers import ServerKind, running_server
@@ -95,3 +95,23 @@ async def test_corrected_clock_admits_fresh_jwts(tmp_path, dial):
         client = await connect_as(server, dial, fresh)
         await expect_rejected(server, dial, expired)
         await client.ping_pong()
+
+
+async def test_node_with_a_slow_clock_expires_jwts_by_the_time_of_its_cluster(fleet, dial):
+    operator, system, account = Issuer("operator"), Issuer("account"), Issuer("account")
+    accounts = {each: account_jwt(each, operator) for each in (system, account)}
+    config = operator_config(operator, system_account=system.public) + resolver_preload_config(accounts)
+    clock = WallClock(fleet.folder / "n1")
+    clock.set_offset(-DAY_S)
+    settings = ClusterSettings(more=config + "fleet { routers: 2 }", encrypted_node="")
+    cluster = JetStreamCluster(fleet, settings=settings, options={"n1": {"more_environment": clock.environment()}})
+    expired, fresh = (user_jwt(USER, account, members={"exp": int(time.time()) + left_s}) for left_s in (-60, 600))
+
+    # Alone, the node cannot know better. Several connections reach both of its routers.
+    await cluster.start("n1")
+    admitted = [await connect_as(fleet["n1"], dial, expired) for _ in range(8)]
+    await cluster.start("n2", "n3")
+    for client in admitted:
+        await client.expect_err_and_close("User Authentication Expired", within_s=RECOVERY_S)
+    await expect_rejected(fleet["n1"], dial, expired)
+    await connect_as(fleet["n1"], dial, fresh)

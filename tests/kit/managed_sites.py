@@ -79,6 +79,9 @@ class ManagingHub(EdgeHub):
 
     def restart_with_certificate(self, authority: CertificateAuthority, **names: Any) -> None:
         self._certificate = authority.issue("renewed", subject=[("CN", "hub")], **names)
+        self.restart()
+
+    def restart(self) -> None:
         for name in self.names:
             self.fleet.start(name, self.format_config(name, EDGE), monitoring=True)
 

@@ -72,3 +72,8 @@ class RouterLink:
         """Tell the router whether to forward API requests to the hub."""
         self.stance = stance
         self._engine.send_to_peer(self._cid, info_line(JetStreamInfo(defers_to_hub=self.defers_to_hub)))
+
+    def report_cluster_time(self, time_ns: int) -> None:
+        """Tell the router the time with which the cluster overrules the node's clock, or 0 if it does not."""
+        info = JetStreamInfo(defers_to_hub=self.defers_to_hub, cluster_time_ns=time_ns)
+        self._engine.send_to_peer(self._cid, info_line(info))

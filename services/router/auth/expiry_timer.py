@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from typing import Final
 
 import trio
@@ -13,6 +12,7 @@ from natsfleet.router.auth.expiry_queue import ExpiryQueue, ExpiryStep
 from natsfleet.shared.config.units import SECOND
 from natsfleet.shared.engine.native import ForwardingEngine
 from natsfleet.shared.process.ticks import deadline_after
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire import errors
 from natsfleet.shared.wire.close_reasons import CloseReason
@@ -29,7 +29,7 @@ async def close_expired_connections(expiries: ExpiryQueue, engine: ForwardingEng
         next_ns = expiries.next_ns()
         with trio.move_on_at(deadline_after(POLL_INTERVAL_NS) if next_ns is None else _next_check(next_ns)):
             await earlier.wait()
-        expired = expiries.pop_expired(time.time_ns())
+        expired = expiries.pop_expired(WALL_CLOCK.login_time_ns())
         if tracked := [cid for cid, deadline in expired if deadline.step is ExpiryStep.TRACK_REQUESTS]:
             engine.track_requests(tracked)
         for cid, (_, text, step) in expired:
@@ -54,4 +54,4 @@ async def follow_activation_periods(imports: ImportInstaller) -> None:
 
 
 def _next_check(wall_ns: int) -> float:
-    return deadline_after(min(wall_ns - time.time_ns(), POLL_INTERVAL_NS))
+    return deadline_after(min(wall_ns - WALL_CLOCK.login_time_ns(), POLL_INTERVAL_NS))

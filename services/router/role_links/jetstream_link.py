@@ -43,6 +43,7 @@ class JetStreamLink:
     ) -> None:
         self._engine = engine
         self._on_deferral = on_deferral
+        self.on_cluster_time: Callable[[int], None] = lambda time_ns: None
         self._cid: int | None = None
         self._hub_offset_ns: int | None = None
         """The hub's time minus the monotonic time."""
@@ -90,6 +91,10 @@ class JetStreamLink:
         self._hub_offset_ns = time_ns - time.monotonic_ns()
         self._send()
 
+    def ask_for_cluster_time(self) -> None:
+        """Have `on_cluster_time` called regularly, if this node is in a cluster."""
+        self._update(replace(self._info, wants_cluster_time=True))
+
     def join_nats_server(self) -> None:
         """Report that nats-server peers run JetStream in this cluster."""
         self._update(replace(self._info, joins_nats_server=True))
@@ -121,7 +126,11 @@ class JetStreamLink:
         self._send()
 
     def on_info(self, cid: int, text: bytes) -> None:
-        self._on_deferral(decode_json(text, JetStreamInfo).defers_to_hub)
+        info = decode_json(text, JetStreamInfo)
+        if info.cluster_time_ns is None:
+            self._on_deferral(info.defers_to_hub)
+        else:
+            self.on_cluster_time(info.cluster_time_ns)
 
     def on_close(self, cid: int) -> None:
         if cid == self._cid:

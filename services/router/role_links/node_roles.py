@@ -15,6 +15,7 @@ from natsfleet.shared.config.options.node import Options, needs_resolver_role
 from natsfleet.shared.engine.native import ForwardingEngine
 from natsfleet.shared.process.control import ControlChannel
 from natsfleet.shared.process.role_plan import ROUTER_ROLE, RolePlan
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class NodeRoles:
         self._joins_nats_server = False
         self.on_api_forwarding: Callable[[], None] = lambda: None
         """Called when JetStream API requests must start being forwarded to nats-server."""
+        self._on_overruled: Callable[[], None] = lambda: None
         self._jetstream: JetStreamLink | None = None
         self._siblings: Siblings | None = None
         self.links = RoleLinks(plan, engine, account=account, log=log)
@@ -57,6 +59,7 @@ class NodeRoles:
             from natsfleet.router.role_links.jetstream_link import JetStreamLink
 
             self._jetstream = JetStreamLink(engine, routes=self._routes, on_deferral=self._defer)
+            self._jetstream.on_cluster_time = self._hear_cluster_time
             self.links.handlers["jetstream"] = self._jetstream
         if plan.is_separate and needs_resolver_role(plan.options) and channel is not None:
             from natsfleet.shared.accounts.jwt_relay import AccountRelay
@@ -71,6 +74,7 @@ class NodeRoles:
 
         self._siblings = Siblings(self._engine, report=system.report, on_cluster=on_cluster, log=self._log)
         self._siblings.on_api_forwarding = self.on_api_forwarding
+        self._siblings.on_cluster_time = self._hear_cluster_time
         self.links.handlers["sibling"] = self._siblings
         system.attach_siblings(self._siblings)
         if self._plan.router_number == 1:
@@ -135,6 +139,19 @@ class NodeRoles:
         """Pass a hub's present time to the JetStream role."""
         if self._jetstream is not None:
             self._jetstream.report_hub_time(time_ns)
+
+    def follow_cluster_time(self, on_overruled: Callable[[], None]) -> None:
+        """Give the wall clock the cluster's time. `on_overruled` is called regularly while the two differ."""
+        self._on_overruled = on_overruled
+        if self._jetstream is not None:
+            self._jetstream.ask_for_cluster_time()
+
+    def _hear_cluster_time(self, time_ns: int) -> None:
+        WALL_CLOCK.hear_cluster(time_ns)
+        if time_ns:
+            self._on_overruled()
+        if self._siblings is not None and self._plan.router_number == 1:
+            self._siblings.announce_cluster_time(time_ns)
 
     def _defer(self, defers: bool) -> None:
         self._defers_to_hub = defers

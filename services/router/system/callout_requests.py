@@ -7,7 +7,6 @@ JWTs are imported on the first request.
 from __future__ import annotations
 
 import os
-import time
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -24,6 +23,7 @@ from natsfleet.shared.identity.errors import NkeyError
 from natsfleet.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
 from natsfleet.shared.net.replies import PendingRequests
 from natsfleet.shared.process.role_plan import Identity
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
 from natsfleet.shared.wire.quote import quote
 
@@ -101,11 +101,13 @@ class CalloutRequests:
             text = f"Authorization callout response not received in time on account {quote(login.account)}"
             return replace(refuse(login, text), event_reason="")
         async with queue.verifying:
-            result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
+            result = decide_login(reply, request, directory=self._config.directory, now_ns=WALL_CLOCK.login_time_ns())
         if isinstance(result, NeedsAccount):
             await self._lookup.wait_for(result.account)
             async with queue.verifying:
-                result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
+                result = decide_login(
+                    reply, request, directory=self._config.directory, now_ns=WALL_CLOCK.login_time_ns()
+                )
         return result.on_failure if isinstance(result, NeedsAccount) else result
 
     def _send(self, login: Delegate, *, account: int, inbox: bytes) -> SentRequest:
@@ -144,7 +146,7 @@ class CalloutRequests:
             seed=identity.seed,
             user_nkey=request.user_nkey,
             chain=client_chain(self._engine, context, options=options, log=self._log) if context.tls else (),
-            now_ns=time.time_ns(),
+            now_ns=WALL_CLOCK.login_time_ns(),
         )
 
     def _queue(self, account: int) -> _AccountQueue:

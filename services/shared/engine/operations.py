@@ -627,6 +627,10 @@ class NodeTime(Operation[int], frozen=True):
     """Gets the time with which the node stamps messages, in nanoseconds."""
 
 
+class OverrulingTime(Operation[int], frozen=True):
+    """Gets the time of the majority in nanoseconds if that is beyond doubt and the system clock differs, and otherwise 0."""
+
+
 class HearHub(Operation[None], frozen=True):
     """Tells a leafnode the present time of its hub, which it uses while it is unsure of its own clock."""
 

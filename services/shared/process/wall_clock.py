@@ -2,7 +2,7 @@
 
 A process cannot tell whether its clock was right before a step or is right after it. For `STEP_MEMORY_NS` it therefore
 keeps both readings, and ages data by the one that deletes nothing early. Logins use the system's time, so that a corrected
-clock admits fresh credentials at once.
+clock admits fresh credentials at once, unless the cluster has agreed on a later time.
 
 Nor can it tell whether its clock was right at its start. It therefore also uses the time of each witness that disagrees.
 After a step, every witness disagrees until it is heard to have followed, however long that takes.
@@ -21,6 +21,8 @@ SKEW_NS: Final = 5_000_000_000
 STEP_MEMORY_NS: Final = 3600 * 1_000_000_000
 CORRECTION_NS: Final = 900 * 1_000_000_000
 """For so long after the first reading, a step forward means that the clock was behind."""
+_CLUSTER: Final = ""
+"""The witness that speaks for the majority of the JetStream nodes. The others are named after accounts."""
 
 
 class _EarlierClock(NamedTuple):
@@ -82,6 +84,20 @@ class WallClock:
             self._witnesses[witness] = _Witness(time_ns - self._uptime_ns(), is_doubted)
         else:
             self._agreeing.add(witness)
+
+    def hear_cluster(self, time_ns: int) -> None:
+        """Note the time with which the cluster overrules this clock. It is 0 if the cluster does not."""
+        if time_ns:
+            self.hear(_CLUSTER, time_ns=time_ns, is_doubted=False)
+        else:
+            self.forget(_CLUSTER)
+
+    def login_time_ns(self) -> int:
+        """Return the time by which credentials expire, which is the later of the system's and the cluster's."""
+        cluster = self._witnesses.get(_CLUSTER)
+        if cluster is None:
+            return self._wall_ns()
+        return max(self._wall_ns(), self._uptime_ns() + cluster.offset_ns)
 
     def forget(self, witness: str) -> None:
         """Drop what a witness has said."""

@@ -74,6 +74,8 @@ class RouterInfo(msgspec.Struct, frozen=True):
     """The present time of the last hub that has told its time, or 0."""
     silent_routers: int = 0
     """How many of the node's other routers have stopped answering."""
+    wants_cluster_time: bool = False
+    """The router has credentials that expire."""
 
     def reaches(self, server_id: str, cluster: str) -> bool:
         """Return whether all accounts have a route or gateway to a server."""
@@ -87,6 +89,8 @@ class JetStreamInfo(msgspec.Struct, frozen=True):
 
     defers_to_hub: bool
     """This node does not handle API requests, so they may be forwarded to the hub."""
+    cluster_time_ns: int | None = None
+    """If set, this line reports only the time with which the cluster overrules the node's clock, or 0 if it does not."""
 
 
 def info_line(info: msgspec.Struct) -> bytes:

@@ -123,12 +123,17 @@ async def test_reload_uses_a_certificate_of_another_ca_only_once_the_sites_trust
     # The CA and the certificate are replaced in one step, as cert-manager does it.
     hub.replace_ca_and_certificate()
     await until_logged("would lock out these edge sites: away, gone")
+    (saved,) = fleet.folder.rglob("leafnode-certificate-*")
+    assert saved.stat().st_mode & 0o077 == 0
+    hub.restart()
+    await until_logged("would lock out these edge sites: away, gone")
     fleet.restart("away")
     await hub.until_rows(["away", "here"], state="connected", settings="current")
     assert "now uses its new certificate" not in fleet["n1"].log_text()
 
     await hub.run("revoke", "gone")
     await until_logged("now uses its new certificate")
+    assert not saved.exists()
     (ca,) = (await hub.run("trust"))["cas"]
     assert (ca["subject"], ca["trusting"]) == ("CN=next", ["away", "here"])
     await hub.until_rows(["away", "here"], state="connected", settings="current")

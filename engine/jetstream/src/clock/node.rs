@@ -176,6 +176,11 @@ impl NodeClock {
         self.concern.map(Concern::describe).unwrap_or_default()
     }
 
+    /// Returns the majority's time if that is beyond doubt and the system clock differs from it.
+    pub(crate) fn overruling_ns(&self) -> Option<i64> {
+        matches!(self.concern, Some(Concern::Outvoted(_))).then(|| self.now().wall_ns())
+    }
+
     /// Returns whether a majority has confirmed a time, or this many peers have been heard.
     pub(crate) fn is_checked(&self, peers: usize) -> bool {
         self.agreement.is_confirmed() || self.peers.readings(self.boot_ns()).len() >= peers

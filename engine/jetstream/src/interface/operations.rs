@@ -231,6 +231,8 @@ pub enum Operation {
     ClockProblem {},
     /// Gets the time with which the node stamps messages, in nanoseconds.
     NodeTime {},
+    /// Gets the time of the majority in nanoseconds if that is beyond doubt and the system clock differs, and otherwise 0.
+    OverrulingTime {},
     /// Tells a leafnode the present time of its hub, which it uses while it is unsure of its own clock.
     HearHub {
         time_ns: i64,
@@ -283,6 +285,7 @@ pub enum OperationReply {
     NearQuotas(Vec<QuotaUse>),
     ClockProblem(String),
     NodeTime(i64),
+    OverrulingTime(i64),
     LastMessageTime(i64),
     IsClockChecked(bool),
     IsErased(bool),

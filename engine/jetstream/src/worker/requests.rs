@@ -263,6 +263,9 @@ impl StreamWorker {
                 self.node_clock.hear_hub(time_ns);
                 self.decide_time();
             }
+            Operation::OverrulingTime {} => {
+                return reply(OperationReply::OverrulingTime(self.node_clock.overruling_ns().unwrap_or(0)));
+            }
             Operation::NodeTime {} => return reply(OperationReply::NodeTime(self.node_clock.now().wall_ns())),
             Operation::LastMessageTime { group } => {
                 let time_ns = self.lifecycle.find_last_message_time(&mut self.raft, &self.replicas, group);

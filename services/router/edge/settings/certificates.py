@@ -10,11 +10,13 @@ import trio
 from msgspec.structs import replace
 
 from natsfleet.router.edge.admin import EnrolmentError
+from natsfleet.router.edge.settings.earlier_certificate import EarlierCertificate, EarlierCertificateFile
 from natsfleet.router.jetstream.client import StoreError
 from natsfleet.router.lifecycle.live_config import LiveConfig
 from natsfleet.shared.config.options.node import Options
-from natsfleet.shared.config.options.tls import TlsOptions
+from natsfleet.shared.config.options.tls import TlsFile, TlsOptions
 from natsfleet.shared.config.pem import CERTIFICATE, PemBlock, parse_certificates
+from natsfleet.shared.files.atomic_write import CorruptFileError
 from natsfleet.shared.files.site_ca import SiteCaError, read_site_ca
 from natsfleet.shared.system.site_settings import ServerReport, format_names
 from natsfleet.shared.telemetry.boundary import Boundary
@@ -49,19 +51,41 @@ class HubCertificates:
         self._is_file_read = False
         self._file_pem = ""
         self._known_cas: list[bytes] = []
-        """All that the `ca_file` has had since the start."""
+        """All that the `ca_file` has had since the start, and those that were saved with an earlier certificate."""
         self._offered_pem: str | None = None
         self._last_complaint = ""
         self._lock = trio.StrictFIFOLock()
         self._reloaded = trio.Event()
+        self._earlier_file = EarlierCertificateFile(config.options)
+        self._saved: EarlierCertificate | None = None
+
+    def resume_holding(self) -> None:
+        """Go on with the certificate that was in use before a restart. Call this before the port accepts a site.
+
+        Raise ValueError if that certificate does not fit the configuration.
+        """
+        try:
+            self._saved = saved = self._earlier_file.read()
+        except (OSError, CorruptFileError) as error:
+            self._log.error(f"The leafnode port cannot keep its earlier certificate: {error}")
+            return
+        if saved is None or self._served is None:
+            return
+        self._known_cas = list(saved.cas)
+        self._served = replace(self._served, certificates=saved.certificates, files=saved.files)
+        self._served = _find_tls(self.choose(self._config.options))
+        try:
+            self._on_switch()
+        except ValueError as error:
+            raise ValueError(f"The earlier certificate in {self._earlier_file.path} cannot be used: {error}") from None
 
     def choose(self, options: Options) -> Options:
         """Return the options for the leafnode port, with the certificate in use if the sites may need that."""
         wanted, served = _find_tls(options), self._served
         if options.leafnodes is None or wanted is None or served is None or not self._is_other_ca(options):
             return options
-        paths = {path for pair in served.certificates for path in (pair.cert_file, pair.key_file)}
-        files = [file for file in served.files if file.path in paths]
+        files = _list_certificate_files(served)
+        paths = {file.path for file in files}
         files += [file for file in wanted.files if file.path not in paths]
         held = replace(wanted, certificates=served.certificates, files=tuple(files))
         return replace(options, leafnodes=replace(options.leafnodes, tls=held))
@@ -103,17 +127,34 @@ class HubCertificates:
     async def _try_to_switch(self) -> bool:
         """Return whether the port has the configured certificate."""
         await self.read_cas()
-        wanted = _find_tls(self._config.options)
-        if wanted == self._served:
-            return True
-        if self._is_other_ca(self._config.options) and not await self._do_sites_trust(wanted):
-            return False
+        wanted, served = _find_tls(self._config.options), self._served
+        if served is not None and self._is_other_ca(self._config.options):
+            files = tuple(_list_certificate_files(served))
+            await self._save(
+                EarlierCertificate(certificates=served.certificates, files=files, cas=tuple(self._known_cas))
+            )
+            if not await self._do_sites_trust(wanted) or self._reloaded.is_set():
+                return False
+        # The sites may drop the earlier CA after the switch, so a restart must not return to its certificate.
+        await self._save(None)
         if self._reloaded.is_set():
             return False
+        if wanted == served:
+            return True
         self._served, self._offered_pem = wanted, None
         self._on_switch()
         self._log.info("The leafnode port now uses its new certificate")
         return True
+
+    async def _save(self, earlier: EarlierCertificate | None) -> None:
+        if earlier == self._saved:
+            return
+        try:
+            await trio.to_thread.run_sync(self._earlier_file.write, earlier)
+        except OSError as error:
+            self._log.error(f"The file with the earlier certificate of the leafnode port cannot be updated: {error}")
+            return
+        self._saved = earlier
 
     async def _do_sites_trust(self, wanted: TlsOptions | None) -> bool:
         try:
@@ -181,6 +222,12 @@ class HubCertificates:
 
 def _find_tls(options: Options) -> TlsOptions | None:
     return None if options.leafnodes is None else options.leafnodes.tls
+
+
+def _list_certificate_files(tls: TlsOptions) -> list[TlsFile]:
+    """Return the certificates and keys, without the `ca_file`."""
+    paths = {path for pair in tls.certificates for path in (pair.cert_file, pair.key_file)}
+    return [file for file in tls.files if file.path in paths]
 
 
 def _parse(pem: str) -> list[bytes]:

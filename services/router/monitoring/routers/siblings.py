@@ -46,6 +46,12 @@ class Serving(msgspec.Struct, tag=True):
     """The first router accepts clients. The interest of the streams and of the other servers precedes this on the link."""
 
 
+class ClusterTime(msgspec.Struct, tag=True):
+    """The time with which the cluster overrules the node's clock, or 0 if it does not."""
+
+    time_ns: int
+
+
 class Query(msgspec.Struct, tag=True):
     """Requests a router's counters, and its response to a monitoring request if `endpoint` is set."""
 
@@ -76,7 +82,7 @@ class CloseSurplus(msgspec.Struct, tag=True):
     cids: Sequence[int]
 
 
-_Message: TypeAlias = ClusterView | ForwardApi | Serving | Query | Report | CountsChanged | CloseSurplus
+_Message: TypeAlias = ClusterView | ForwardApi | Serving | ClusterTime | Query | Report | CountsChanged | CloseSurplus
 
 
 class CountListener(Protocol):
@@ -119,6 +125,7 @@ class Siblings:
         self._is_serving = False
         self.first_is_serving = trio.Event()
         self.on_api_forwarding: Callable[[], None] = lambda: None
+        self.on_cluster_time: Callable[[int], None] = lambda time_ns: None
         self._ids = itertools.count(1)
         self._queries = PendingRequests[bytes]()
         self.listener: CountListener | None = None
@@ -149,6 +156,10 @@ class Siblings:
         """Let the siblings accept clients."""
         self._is_serving = True
         self._broadcast(Serving())
+
+    def announce_cluster_time(self, time_ns: int) -> None:
+        """Pass on a report of the JetStream role, which only the first router hears."""
+        self._broadcast(ClusterTime(time_ns))
 
     def send_counts(self, *, local: Mapping[str, Count], remote: Mapping[str, Count]) -> None:
         """Broadcast changed connection counts."""
@@ -213,6 +224,8 @@ class Siblings:
                 self.on_api_forwarding()
             case Serving():
                 self.first_is_serving.set()
+            case ClusterTime(time_ns):
+                self.on_cluster_time(time_ns)
             case Query() as query:
                 self._engine.send_to_peer(cid, info_line(self._report(query)))
             case Report() as report:

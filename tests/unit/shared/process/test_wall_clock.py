@@ -109,3 +109,15 @@ def test_only_an_early_step_forward_marks_the_stamps_before_it() -> None:
         machine.offset_ns, machine.uptime_ns = START + YEAR, uptime_ns
         machine.clock.now_ns()
         assert machine.clock.early_stamps_ns == expected
+
+
+def test_logins_use_the_time_of_the_cluster_only_while_it_is_later() -> None:
+    machine = Machine()
+    machine.clock.hear("stream", time_ns=START + 2 * YEAR, is_doubted=False)
+    machine.clock.hear_cluster(START - YEAR)
+    assert machine.clock.login_time_ns() == START
+    machine.clock.hear_cluster(START + YEAR)
+    machine.uptime_ns += SECOND
+    assert machine.clock.login_time_ns() == START + YEAR + SECOND
+    machine.clock.hear_cluster(0)
+    assert machine.clock.login_time_ns() == START + SECOND
