@@ -17,7 +17,7 @@ from natsfleet.shared.wire.plurals import counted
 from natsfleet.shared.wire.quote import quote
 from natsfleet.tools.command import progress
 from natsfleet.tools.migrate import freeze
-from natsfleet.tools.migrate.history import copy_history
+from natsfleet.tools.migrate.history import copy_capture
 from natsfleet.tools.migrate.journal import Journal, StreamRecord
 from natsfleet.tools.migrate.mqtt_queues import check_mqtt_queues
 from natsfleet.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
@@ -267,7 +267,7 @@ class Migration:
         states = await fetch_consumer_states(source, await source.stream(name), consumers)
         record.at_cutover = await self._settle(name)
         if self._with_history:
-            await copy_history(source, target, name, loaded=record.at_cutover)
+            record.at_cutover = await copy_capture(source, target, name, loaded=record.at_cutover)
         if (
             0 < record.config["max_bytes"] < (size := (await target.stream(name)).state.bytes)
             and record.config["storage"] == "memory"
