@@ -349,7 +349,9 @@ def build_api(core: Core) -> Api:
     )
     staged = StagedStreams(assigner, capacity, selector, settings)
     handlers = Handlers(
-        StreamHandlers(store, assigner, mover, core.rpc, core.info_builder, capacity, settings, staged, purger),
+        StreamHandlers(
+            store, assigner, mover, core.rpc, core.info_builder, capacity, settings, staged, purger, core.meta
+        ),
         ConsumerHandlers(
             core.lifecycle,
             store,

@@ -28,6 +28,7 @@ CHECKPOINT_ENTRIES: Final = 256
 FILE: Final = "streams.json"
 FILES: Final = (FILE, "streams-again.json")
 _SIGNAL_KEY: Final = 0
+_LONG_AGO_NS: Final = -(1 << 62)
 
 
 class _Copy(NamedTuple):
@@ -133,6 +134,10 @@ class MetaStore:
         self._file_format = 1
         """The format that the checkpoint is marked with. It is ahead of the state until the finalizing entry is replayed."""
         self._is_abandoned = False
+        self._deleted_ns: dict[str, int] = {}
+        """When each account's last deletion of a stream was applied, by the monotonic clock."""
+        self._installed_ns = _LONG_AGO_NS
+        """When the state last came from a checkpoint or a snapshot, which does not tell when streams were deleted."""
         self._signals = GroupSignals()
         self.machine = MetaStateMachine()
         self._can_checkpoint = can_checkpoint
@@ -160,6 +165,7 @@ class MetaStore:
             if problem := self.format_problem():
                 raise ValueError(problem)
             self._checkpoint_index = self.machine.applied
+            self._note_installed()
         text = text or self.machine.snapshot()
         # A discarded checkpoint stays until the peers have supplied a new one.
         if all(copy.state == text or (discard and copy.state is not None) for copy in copies):
@@ -314,6 +320,7 @@ class MetaStore:
         change = self.machine.apply(index, entry)
         self._mark_format()
         if change is not None:
+            self._note_deletion(change)
             if change.replaced is not None:
                 self._on_change(AssignmentChange(change.replaced, None))
             self._on_change(change)
@@ -326,6 +333,20 @@ class MetaStore:
             self.start_checkpoint()
         return change
 
+    def _note_deletion(self, change: AssignmentChange) -> None:
+        if change.before is None:
+            return
+        if change.after is None or change.after.config.name != change.before.config.name:
+            self._deleted_ns[change.before.account] = time.monotonic_ns()
+
+    def _note_installed(self) -> None:
+        if self.machine.has_held_streams:
+            self._installed_ns = time.monotonic_ns()
+
+    def since_deletion_ns(self, account: str) -> int:
+        """Return for how long, at least, no name has left the list of an account's streams."""
+        return time.monotonic_ns() - max(self._deleted_ns.get(account, _LONG_AGO_NS), self._installed_ns)
+
     def install_snapshot(self, index: int, reader: SnapshotReader) -> None:
         """Replace the state with the leader's snapshot at `index`, and persist it."""
         self._join_background()
@@ -333,6 +354,7 @@ class MetaStore:
         self._file_format = self.machine.install(reader)
         self.machine.applied = index
         self._snapshot_index = index
+        self._note_installed()
         after = self.machine.by_group
         # Deletions come first, because a stream that stays may have taken the name of a deleted one.
         for group in [*sorted(before.keys() - after.keys()), *sorted(after)]:

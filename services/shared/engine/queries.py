@@ -305,6 +305,10 @@ class ConsumerDefinitions(Query[list[ConsumerDefinition]], frozen=True):
     limit: int
 
 
+class LastConsumerDeletion(Query[int], frozen=True):
+    """Gets a time after which no listed consumer was deleted, under any leader."""
+
+
 class ConsumerStates(Query[list[ConsumerBackup]], frozen=True):
     """Gets consumers with their pending messages, for a backup: in name order, starting after the name `after`."""
 

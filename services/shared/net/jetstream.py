@@ -22,6 +22,8 @@ T = TypeVar("T")
 
 _OVERLAP_DIVISOR: Final = 8
 """A page of names repeats an eighth of the page before it."""
+_REFUSED_PAGES_MAX: Final = 3
+"""A listing starts again so many times after the server has refused a later page."""
 
 
 class Reply(Protocol):
@@ -192,12 +194,19 @@ class JetStreamApi(ABC):
         """Collect all pages of a NAMES request. LIST would omit offline streams and consumers.
 
         The result has every name that existed throughout. A deletion moves the later names to lower offsets, so the pages
-        overlap, and the listing starts again if they have moved further than that.
+        overlap, and the listing starts again if they have moved further than that, or if the server cannot continue it.
         """
         names: dict[str, None] = {}
         offset = overlap = 0
+        refusals = 0
         while True:
-            page = await self.read(_Page, endpoint, {"offset": offset, **filters})
+            tolerated = [ErrorCode.BAD_REQUEST] if offset and refusals < _REFUSED_PAGES_MAX else []
+            page = await self._find(_Page, endpoint, {"offset": offset, **filters}, missing=tolerated)
+            if page is None:
+                refusals += 1
+                names.clear()
+                offset = overlap = 0
+                continue
             items = page.streams or page.consumers or []
             if overlap and names.keys().isdisjoint(items):
                 names.clear()

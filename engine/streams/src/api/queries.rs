@@ -43,6 +43,8 @@ pub enum Query {
         after: String,
         limit: usize,
     },
+    /// Gets a time after which no listed consumer was deleted, under any leader.
+    LastConsumerDeletion {},
     /// Gets consumers with their pending messages, for a backup: in name order, starting after the name `after`.
     ConsumerStates {
         #[serde(default)]
@@ -92,6 +94,7 @@ pub enum QueryReply {
     Consumer(Box<ConsumerView>),
     Consumers(Vec<ConsumerView>),
     ConsumerDefinitions(Vec<ConsumerDefinition>),
+    LastConsumerDeletion(i64),
     ConsumerStates(Vec<ConsumerBackup>),
     Sequences(Vec<u8>),
     Capture(Box<CapturedStream>),

@@ -30,6 +30,8 @@ const CHECKPOINT_BYTES_EACH: u64 = 384;
 /// All consumers of one stream.
 #[derive(Debug)]
 pub(crate) struct Consumers {
+    /// No listed consumer was deleted after this time. A checkpoint omits it, so the time of the checkpoint stands in.
+    pub(crate) last_deletion_ns: i64,
     pub(super) list: ConsumerTable,
     next_number: u32,
     /// So many consumers are early. They have the numbers from `next_number` on.
@@ -65,6 +67,7 @@ pub(crate) struct Consumers {
 impl Consumers {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
+            last_deletion_ns: 0,
             list: ConsumerTable::new(seed),
             next_number: 1,
             early_count: 0,

@@ -325,6 +325,7 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.mqtt_ids.restore(self.env.format(), rest)?;
         self.ingest.dedupe.restore(rest)?;
         self.contents.restore_consumers(rest, self.env.setup())?;
+        self.contents.consumers_mut().last_deletion_ns = self.env.time_ns();
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;
         self.contents.consumers_mut().restore_passed_over(self.env.format(), rest)?;
         self.contents.consumers_mut().restore_listings(self.env.format(), rest)?;

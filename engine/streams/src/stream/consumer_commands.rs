@@ -115,7 +115,11 @@ impl DeleteConsumer {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
+        let listed = contents.consumers().visible_count();
         let mut consumer = contents.consumers_mut().remove(&self.name).ok_or_else(consumer_not_found)?;
+        if contents.consumers().visible_count() < listed {
+            contents.consumers_mut().last_deletion_ns = ctx.time_ns;
+        }
         consumer.end_requests(Ending::ConsumerDeleted, ctx.setup.account, ctx.out);
         contents.on_consumer_deleted(&consumer, ctx);
         Ok(CommandReply::Done(()))

@@ -46,6 +46,9 @@ impl<B: BlockStorage> Stream<B> {
                 let page = self.contents.consumers().iter_after(&after).take(limit);
                 QueryReply::ConsumerDefinitions(page.map(|consumer| consumer.definition(ctx.setup)).collect())
             }
+            Query::LastConsumerDeletion {} => {
+                QueryReply::LastConsumerDeletion(self.contents.consumers().last_deletion_ns)
+            }
             Query::Consumers { names, .. } => {
                 let names = names.unwrap_or_else(|| self.contents.consumers().names().map(str::to_string).collect());
                 let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);

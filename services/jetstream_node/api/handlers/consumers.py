@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from natsfleet.jetstream_node.api.handlers import bodies
-from natsfleet.jetstream_node.api.handlers.listings import Listings
+from natsfleet.jetstream_node.api.handlers.listings import Listings, Page, check_unchanged
 from natsfleet.jetstream_node.api.handlers.metadata_check import MetadataCheck, UnknownTargetError
 from natsfleet.jetstream_node.api.handlers.request import Payload, Request, WithHeaders
 from natsfleet.jetstream_node.api.handlers.responses import (
@@ -43,7 +43,7 @@ from natsfleet.jetstream_node.transport.interest import InterestWatches
 from natsfleet.shared.config.options.jetstream import JetStreamLimits
 from natsfleet.shared.engine import commands, queries
 from natsfleet.shared.engine.commands import PauseResult
-from natsfleet.shared.engine.operations import CheckLease
+from natsfleet.shared.engine.operations import CheckLease, NodeTime
 from natsfleet.shared.engine.queries import ConsumerView
 from natsfleet.shared.wire.base62 import short_hash
 from natsfleet.shared.wire.copy_requests import parse_copy_request
@@ -286,6 +286,7 @@ class ConsumerHandlers:
         stream = request.stream()
         names = self._lifecycle.consumer_index(stream).visible_names()
         page = self._listings.open_page(request, names, scope=stream.name, offset=params.offset, limit=NAMES_PAGE)
+        await self._check_page(stream, page)
         paging = self._listings.close_page(page, sent=len(page.names), now_ns=request.now_ns)
         return ConsumerPage(*astuple(paging), consumers=page.names)
 
@@ -300,6 +301,7 @@ class ConsumerHandlers:
         consumers = stream.consumers
         visible = self._lifecycle.consumer_index(stream).visible_names()
         page = self._listings.open_page(request, visible, scope=stream.name, offset=params.offset, limit=LIST_PAGE)
+        await self._check_page(stream, page)
         names = page.names
         result = await self._store.query(stream.group, queries.Consumers(names)) if names else []
         views = {view.name: view for view in result}
@@ -314,6 +316,12 @@ class ConsumerHandlers:
         ]
         paging = self._listings.close_page(page, sent=len(infos), now_ns=request.now_ns)
         return ConsumerPage(*astuple(paging), consumers=infos)
+
+    async def _check_page(self, stream: Stream, page: Page) -> None:
+        if page.may_skip:
+            deleted_ns = await self._store.query(stream.group, queries.LastConsumerDeletion())
+            now_ns = await self._store.operate(NodeTime())
+            check_unchanged(since_deletion_ns=now_ns - deleted_ns)
 
     async def info(self, request: Request) -> ConsumerInfo:
         """Return the configuration and state of a consumer."""

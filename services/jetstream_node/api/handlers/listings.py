@@ -2,6 +2,9 @@
 
 A deletion between two pages moves all later names to lower offsets. The server therefore remembers the last name of each
 page, and answers the client's request for the next offset with the names after that one.
+
+A new leader has no such bookmark, and a client that has reconnected is not recognized. The offset then counts from the first
+name, which is right only if nothing was deleted since the previous page.
 """
 
 from __future__ import annotations
@@ -13,6 +16,8 @@ from typing import Final, NamedTuple
 
 from natsfleet.jetstream_node.api.handlers.request import Request, parse_client
 from natsfleet.jetstream_node.api.handlers.responses import Paging, paginate
+from natsfleet.jetstream_node.schema.errors import ApiError
+from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.times import SECOND_NS
 
 BOOKMARK_NS: Final = 60 * SECOND_NS
@@ -48,6 +53,25 @@ class Page(NamedTuple):
     names: Sequence[str]
     account: str
     listing: _Listing
+    may_skip: bool = False
+    """It may continue a listing whose bookmark is missing, so the caller must use `check_unchanged`."""
+
+
+def check_unchanged(*, since_deletion_ns: int) -> None:
+    """Raise ApiError if the last deletion from a list may have come after a client's previous page."""
+    if since_deletion_ns < BOOKMARK_NS:
+        raise _build_changed_error()
+
+
+def _build_changed_error() -> ApiError:
+    return ApiError(
+        ErrorCode.BAD_REQUEST, "the list may have changed, so this page could skip a name; list again from offset 0"
+    )
+
+
+def _fewest_items(limit: int) -> int:
+    """Return the least size of a page that is not the last. A lower offset therefore continues no listing."""
+    return limit // 2
 
 
 class Listings:
@@ -61,10 +85,12 @@ class Listings:
         account = request.account.name
         client = parse_client(request.headers, account=account)
         listing = _Listing(client.server, client.id, hash(scope), limit)
-        last_name = self._take(account, _Place(listing, offset), now_ns=request.now_ns)
+        place = _Place(listing, offset)
+        last_name = self._take(account, place, now_ns=request.now_ns)
         if last_name is None:
             paging, listed = paginate(names, offset, limit=limit)
-            return Page(paging, listed, account, listing)
+            may_skip = offset >= _fewest_items(limit) and not self._overlaps(account, place, now_ns=request.now_ns)
+            return Page(paging, listed, account, listing, may_skip)
         start = bisect_right(names, last_name)
         # Clients stop when their offset reaches the total, so that has to count from their offset.
         paging = Paging(offset + len(names) - start, offset, limit)
@@ -76,10 +102,20 @@ class Listings:
         end = paging.offset + len(page.names)
         if end >= paging.total:
             return Paging(paging.offset + sent, paging.offset, paging.limit)
+        if sent < _fewest_items(paging.limit):
+            raise _build_changed_error()
         # Some clients advance by the number of items, and others by the limit.
         for offset in {paging.offset + sent, end}:
             self._add(page.account, _Place(page.listing, offset), page.names[-1], now_ns=now_ns)
         return paging
+
+    def _overlaps(self, account: str, place: _Place, *, now_ns: int) -> bool:
+        """Return whether a client asks again for a part of its last page. It then sees how the names have moved."""
+        for other, bookmark in self._by_account.get(account, OrderedDict()).items():
+            is_inside = place.offset < other.offset < place.offset + place.listing.limit
+            if is_inside and other.listing == place.listing and now_ns < bookmark.expires_ns:
+                return True
+        return False
 
     def _add(self, account: str, place: _Place, last_name: str, *, now_ns: int) -> None:
         self._drop_idle_accounts(now_ns)

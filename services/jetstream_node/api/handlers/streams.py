@@ -9,7 +9,7 @@ from msgspec.structs import astuple, replace
 
 from natsfleet.jetstream_node.api.handlers import bodies
 from natsfleet.jetstream_node.api.handlers.account_usage import AccountUsage, prepare_account_info
-from natsfleet.jetstream_node.api.handlers.listings import Listings
+from natsfleet.jetstream_node.api.handlers.listings import Listings, Page, check_unchanged
 from natsfleet.jetstream_node.api.handlers.request import BatchHandler, Request, SyncHandler
 from natsfleet.jetstream_node.api.handlers.responses import (
     LIST_PAGE,
@@ -33,6 +33,7 @@ from natsfleet.jetstream_node.schema.config import StreamConfig, StreamConsumerL
 from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.schema.info import StreamInfo
+from natsfleet.jetstream_node.storage.meta_store import MetaStore
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
 from natsfleet.jetstream_node.streams import validation
 from natsfleet.jetstream_node.streams.capacity import Capacity
@@ -81,7 +82,9 @@ class StreamHandlers:
         settings: NodeSettings,
         staged: StagedStreams,
         purger: AccountPurger,
+        meta: MetaStore,
     ) -> None:
+        self._meta = meta
         self._purger = purger
         self._staged = staged
         self._store = store
@@ -254,6 +257,7 @@ class StreamHandlers:
         params = decode_optional(request.body, bodies.StreamNames, strict=self._settings.options.strict)
         results = request.account.stream_names(params.subject)
         page = self._listings.open_page(request, results, scope=params.subject, offset=params.offset, limit=NAMES_PAGE)
+        self._check_page(page)
         paging = self._listings.close_page(page, sent=len(page.names), now_ns=request.now_ns)
         is_null = not (page.names if self._settings.standalone else results)
         return StreamPage(*astuple(paging), streams=None if is_null else page.names)
@@ -263,6 +267,7 @@ class StreamHandlers:
         params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
         names = request.account.stream_names(params.subject)
         page = self._listings.open_page(request, names, scope=params.subject, offset=params.offset, limit=LIST_PAGE)
+        self._check_page(page)
         streams = [request.account.streams[name] for name in page.names]
         results = await self._rpc.call_leaders(
             [stream.group for stream in streams],
@@ -277,6 +282,10 @@ class StreamHandlers:
         if missing:
             raise self._describe_missing(response, missing)
         return response
+
+    def _check_page(self, page: Page) -> None:
+        if page.may_skip:
+            check_unchanged(since_deletion_ns=self._meta.since_deletion_ns(page.account))
 
     def _describe_missing(self, page: StreamPage, missing: Sequence[Stream]) -> IncompletePageError:
         is_offline = any(map(self._info_builder.is_offline, missing))

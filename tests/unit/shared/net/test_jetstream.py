@@ -89,6 +89,15 @@ async def test_names_has_every_lasting_stream_although_others_are_deleted_betwee
     assert len(listed) == len(set(listed))
 
 
+async def test_names_starts_again_after_a_refused_page():
+    first, last = {"total": 9, "streams": list("abcdefgh")}, {"total": 9, "streams": list("hi")}
+    client = open_tools_client([first, build_error(ErrorCode.BAD_REQUEST), first, last])
+    assert await client.names("STREAM.NAMES") == list("abcdefghi")
+    client = open_tools_client([first, build_error(ErrorCode.BAD_REQUEST)] * 4)
+    with pytest.raises(ApiError):
+        await client.names("STREAM.NAMES")
+
+
 async def test_router_passes_over_a_reply_that_is_not_from_jetstream(autojump_clock):
     client = open_router_client([b"hello", b"", {"stream": "S", "seq": 3}])
     assert await client.publish("s", b"", headers=b"") == PubAck("S", 3)
