@@ -43,6 +43,10 @@ LIMITS_COMMIT_S: Final = 3.0
 """A consumer waits this long for new `consumer_limits`, so its client still gets an answer within five seconds."""
 _PROBLEMS_OF_CONTENT: Final = ("damaged", "read_errors", "stopped")
 
+WILL_WAIT_S: Final = 3.0
+"""A router removes a will from its session's record with the next write after publishing it."""
+_WILL_POLL_S: Final = 0.2
+
 
 class RpcHandlers:
     """Executes calls from this node and its peers."""
@@ -153,9 +157,7 @@ class RpcHandlers:
                 await self._swaps.begin(*registered)
                 return None
             case messages.FindPayload():
-                from natsfleet.jetstream_node.rpc.mqtt_copies import find_payload  # Lazy import.
-
-                return await find_payload(self._store, stream, call)
+                return await _find_payload(self._store, stream, call)
             case messages.EraseCopies():
                 from natsfleet.jetstream_node.rpc.mqtt_copies import erase_copies  # Lazy import.
 
@@ -188,3 +190,15 @@ def _describe_usage(account: Account, stream: Stream, size: int) -> messages.Usa
     if not account.is_tiered:
         return messages.Usage(size, len(listed))
     return messages.Usage(size, len(listed), Counter(count_consumer_replicas(each, stream.config) for each in listed))
+
+
+async def _find_payload(store: WorkerClient, stream: Stream, search: messages.FindPayload) -> messages.Sequences:
+    """Search a stream, and give a will that is found time to go."""
+    from natsfleet.jetstream_node.rpc.mqtt_copies import find_payload  # Lazy import.
+
+    deadline = trio.current_time() + WILL_WAIT_S
+    found = await find_payload(store, stream, search)
+    while search.will_bytes and found.seqs and trio.current_time() < deadline:
+        await trio.sleep(_WILL_POLL_S)
+        found = await find_payload(store, stream, search)
+    return found

@@ -190,6 +190,9 @@ class FindPayload(Rpc[Sequences], frozen=True, tag="find"):
     digest: str
     start_ns: int
     end_ns: int
+    stops_at_first: bool = False
+    will_bytes: int = 0
+    """If set, the messages are session records, and the payload is that of a will being published, with this size."""
 
 
 class EraseCopies(Rpc[Erasure], frozen=True, tag="erase"):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 from typing import Final
+
+from msgspec import Struct
 
 from natsfleet.jetstream_node.rpc.messages import EraseCopies, Erasure, FindPayload, Sequences
 from natsfleet.jetstream_node.schema.errors import ApiError
@@ -13,15 +16,36 @@ from natsfleet.shared.engine import commands, queries
 from natsfleet.shared.engine.operations import GroupStatus
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.times import parse_rfc3339_ns, rfc3339
+from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 SEARCHED_MESSAGES_MAX: Final = 100_000
 _NO_MESSAGE: Final = 0
 """A secure delete of this sequence has an MQTT stream erase only what it has removed earlier."""
 
 
-def digest_payload(message: queries.StoredMessage) -> str:
+class _SessionState(Struct):
+    """A part of a session's state record. `will` is a PUBLISH packet, which ends with its payload."""
+
+    owner: str = ""
+    closed_ms: int = 0
+    will: bytes = b""
+
+
+def digest_payload(payload: bytes) -> str:
     """Return what identifies a payload in a call, which may be too small for the payload itself."""
-    return hashlib.sha256(message.data.encode()).hexdigest()
+    return hashlib.sha256(payload).hexdigest()
+
+
+def _has_payload(message: queries.StoredMessage, search: FindPayload) -> bool:
+    payload = base64.b64decode(message.data)
+    if not search.will_bytes:
+        return digest_payload(payload) == search.digest
+    try:
+        state = decode_json(payload, _SessionState)
+    except InvalidJsonError:
+        return False  # a delete marker or a probe
+    is_being_released = bool(state.owner) and state.closed_ms > 0
+    return is_being_released and digest_payload(state.will[-search.will_bytes :]) == search.digest
 
 
 async def find_payload(store: WorkerClient, stream: Stream, search: FindPayload) -> Sequences:
@@ -37,8 +61,10 @@ async def find_payload(store: WorkerClient, stream: Stream, search: FindPayload)
             if searched > SEARCHED_MESSAGES_MAX:
                 text = f"{stream.name} has more than {SEARCHED_MESSAGES_MAX} messages that may be copies"
                 raise ApiError(ErrorCode.MESSAGE_DELETE_FAILED, text)
-            if (search.has_filters or message.subject == subject) and digest_payload(message) == search.digest:
+            if (search.has_filters or message.subject == subject) and _has_payload(message, search):
                 seqs.append(message.seq)
+                if search.stops_at_first:
+                    return Sequences(seqs)
             query = queries.Message(seq=message.seq + 1, next_by_subj=subject)
     return Sequences(seqs)
 

@@ -13,12 +13,17 @@ from natsfleet.shared.config.units import SECOND
 from natsfleet.shared.net.jetstream import StreamInfo
 from natsfleet.shared.telemetry.log import About, Logger
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
-from natsfleet.shared.wire.mqtt import MQTT_MESSAGES_PREFIX, MQTT_MESSAGES_STREAM, MQTT_RETAINED_PREFIX
+from natsfleet.shared.wire.mqtt import (
+    MQTT_MESSAGES_PREFIX,
+    MQTT_MESSAGES_STREAM,
+    MQTT_RETAINED_PREFIX,
+    MQTT_SESSIONS_STREAM,
+)
 from natsfleet.shared.wire.quote import quote
 
 MESSAGES: Final = MQTT_MESSAGES_STREAM
 RETAINED: Final = "$MQTT_rmsgs"
-SESSIONS: Final = "$MQTT_sessions"
+SESSIONS: Final = MQTT_SESSIONS_STREAM
 STREAMS: Final = (MESSAGES, RETAINED, SESSIONS)
 
 DUPLICATE_WINDOW_NS: Final = 600 * SECOND

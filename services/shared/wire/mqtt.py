@@ -7,6 +7,7 @@ MQTT_MESSAGES_STREAM: Final = "$MQTT_msgs"
 """It has a consumer for each subscription with QoS 1 or 2, so `default_max_consumers` does not apply to it."""
 
 MQTT_RETAINED_STREAM: Final = "$MQTT_rmsgs"
+MQTT_SESSIONS_STREAM: Final = "$MQTT_sessions"
 
 MQTT_MESSAGES_PREFIX: Final = "$MQTT.msgs."
 MQTT_RETAINED_PREFIX: Final = "$MQTT.rmsgs."
