@@ -6,8 +6,12 @@ import re
 import trio
 
 from tests.faults.lengths import cycles
-from tests.kit.eventually import eventually
+from tests.kit.clusters import connected_client, wait_for_delivery
+from tests.kit.eventually import eventually, pace
+from tests.kit.fault_proxy import fault_proxy_to
 from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.leafnode_peer import leaf_port
+from tests.kit.servers import ServerKind, running_server
 
 STREAMS = ("COPY", "S")
 WINDOW = 64
@@ -69,3 +73,30 @@ async def test_planned_events_keep_the_order_of_republished_messages(tmp_path):
             await eventually(lambda: len(received) >= count)
             nursery.cancel_scope.cancel()
         assert [pair for pair in itertools.pairwise([0, *received]) if pair[1] != pair[0] + 1] == []
+
+
+async def test_step_down_at_a_leafnode_waits_until_the_hub_has_what_was_republished(tmp_path):
+    async with (
+        running_server(ServerKind.NATSFLEET, config='leafnodes { listen: "127.0.0.1:-1" }') as hub,
+        fault_proxy_to(leaf_port(hub)) as proxy,
+        connected_client(hub) as subscriber,
+    ):
+        proxy.record()
+        link = f'leafnodes {{ remotes: [{{ url: "nats://127.0.0.1:{proxy.port}", compression: off }}] }}'
+        async with jetstream_cluster(tmp_path, more=link) as cluster, cluster.client("n3") as js:
+            await js.create_stream_when_ready("S", num_replicas=3, republish={"src": "S.>", "dest": "out.>"})
+            await cluster.transfer_leadership("S", to="n1", via="n3")
+            await cluster.wait_caught_up("S", via="n3")
+            await subscriber.subscribe("out.>", sid="out")
+            for name, server in cluster.servers.items():
+                async with connected_client(server) as sender:
+                    await wait_for_delivery(sender, subscriber, f"linked.{name}")
+
+            proxy.crawl(lambda sent: b'"name":"n1"' in sent)
+            await js.publish("S.first", PAYLOAD)
+            await js.send("$JS.API.STREAM.LEADER.STEPDOWN.S", b'{"placement": {"preferred": "n2"}}')
+            await pace(0.1, why="the next message is for the next leader")
+            await js.send("S.second", PAYLOAD)
+            await pace(0.1, why="the next leader would republish it")
+            proxy.crawl(lambda _: False)
+            assert [(await subscriber.expect_message()).subject for _ in range(2)] == ["out.first", "out.second"]

@@ -231,6 +231,12 @@ impl Engine {
         self.interest_checks.links.iter().copied().filter(is_listed).collect()
     }
 
+    /// Returns the connections to the hubs that confirm checks.
+    pub(super) fn list_hub_links(&self) -> Vec<u32> {
+        let is_hub = |&link: &u32| self.conns.get(link).is_some_and(|conn| conn.kind.is_leaf());
+        self.interest_checks.links.iter().copied().filter(is_hub).collect()
+    }
+
     /// Pauses a connection unless it is that of a server.
     fn pause_client(&mut self, slot: u32) {
         if let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.is_client()) {

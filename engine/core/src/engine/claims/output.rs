@@ -14,7 +14,10 @@ impl Engine {
             self.claims.output_flushes.insert(group, request);
             return;
         }
-        self.flush_with_links(request, &[], 0);
+        // The meta group republishes nothing. Its flush belongs to a shutdown, which must not wait for a silent hub.
+        let hubs = if group.is_meta() { Vec::new() } else { self.list_hub_links() };
+        // With one hop, a hub flushes its own routes and gateways before it confirms.
+        self.flush_with_links(request, &hubs, 1);
     }
 
     fn confirming_gateways(&self) -> impl Iterator<Item = u32> + '_ {
