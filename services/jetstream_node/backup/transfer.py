@@ -23,7 +23,7 @@ from natsfleet.jetstream_node.transport.requester import NUID_CHARS, generate_to
 from natsfleet.jetstream_node.transport.tags import BACKUP_TAG
 from natsfleet.shared.backup.archive import END, encode_entry
 from natsfleet.shared.backup.consumers import SavedConsumer, SplitConsumer
-from natsfleet.shared.backup.letters import estimate_size
+from natsfleet.shared.backup.letters import estimate_size, find_corrections
 from natsfleet.shared.backup.reader import Backup, StreamBounds, open_backup, split_batches
 from natsfleet.shared.engine.events import Delivery
 from natsfleet.shared.engine.messages import Subscription
@@ -265,8 +265,15 @@ class BackupTransfers:
             del self._active[token]
             self._store.unsubscribe(subscriptions)
 
-    async def load(self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object) -> Backup:
-        """Pass a backup's messages to `store`, and return it for the rest of its content.
+    async def load(
+        self,
+        store: Callable[[bytes], Awaitable[object]],
+        spool: IO[bytes],
+        state: object,
+        *,
+        add_supplements: Callable[[list[bytes]], Awaitable[None]],
+    ) -> Backup:
+        """Pass a backup's corrections to `add_supplements` and its messages to `store`, and return it for the rest.
 
         `state` comes from the request. Raise ApiError on failure.
         """
@@ -277,6 +284,7 @@ class BackupTransfers:
             for letter in backup.dead_letters:
                 check_batch_size(estimate_size(letter), max_payload=self._max_payload())
             check_batch_size(max(map(len, backup.supplements), default=0), max_payload=self._max_payload())
+            await add_supplements(find_corrections(backup.supplements))
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload())

@@ -1,4 +1,4 @@
-"""The waiting dead letters and the supplements of a backup, which a restore adds after the messages."""
+"""The waiting dead letters and the supplements of a backup, which a restore adds beside the messages."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from natsfleet.shared.engine.queries import LetterBackup
 LETTERS_FORMAT_MIN: Final = 13
 """In earlier stored formats, a restore cannot add letters. Their consumers then get the messages again."""
 SUPPLEMENTS_FORMAT_MIN: Final = 13
-"""In earlier stored formats, a restore leaves out the IDs of removed messages and the due times of schedules."""
+"""In earlier stored formats, a restore leaves out the supplements."""
 WITHOUT_LETTERS: Final = (
     "without its waiting dead letters, because the upgrade is not finalized; their consumers get the messages again"
 )
+_CORRECTIONS_TYPE: Final = b"\x03"
 _BATCH_BYTES: Final = 512 << 10
 _OVERHEAD_BYTES: Final = 512
 
@@ -27,6 +28,11 @@ def estimate_size(letter: LetterBackup) -> int:
 
 def split_letters(letters: Iterable[LetterBackup]) -> Iterator[list[LetterBackup]]:
     return _split(letters, estimate_size)
+
+
+def find_corrections(supplements: Iterable[bytes]) -> list[bytes]:
+    """Return the supplements that correct early timestamps. Without them, a message may expire as soon as it is loaded."""
+    return [supplement for supplement in supplements if supplement.startswith(_CORRECTIONS_TYPE)]
 
 
 def split_supplements(supplements: Iterable[bytes]) -> Iterator[list[bytes]]:

@@ -45,7 +45,7 @@ async def test_objects_are_listed_and_read_at_a_leafnode(fleet):
         assert not (await shop.api("STREAM.NAMES", subject="$O.other.M.>"))["streams"]
 
 
-async def test_object_with_a_chunk_above_max_payload_is_neither_listed_nor_served(fleet):
+async def test_object_with_a_chunk_above_max_payload_fails_its_get_and_the_listing(fleet):
     (port,) = free_ports(1)
     fleet.start("hub", fleet.jetstream("hub", "domain: hub") + listener(port))
     fleet.start("shop", site_config(fleet, port) + "\nmax_payload: 200000\n")
@@ -59,6 +59,9 @@ async def test_object_with_a_chunk_above_max_payload_is_neither_listed_nor_serve
     async def expect_no_large_object(store):
         with pytest.raises(ServiceUnavailableError):
             await store.get("large")
+        with pytest.raises(ServiceUnavailableError, match="max_payload"):
+            await store.list()
+        assert (await store.get("firmware")).data == FIRMWARE
 
     async with jetstream_client(fleet["hub"]) as center, jetstream_client(fleet["shop"]) as shop:
         await center.create_stream("OBJ_files", subjects=["$O.files.>"], allow_rollup_hdrs=True)
@@ -71,5 +74,4 @@ async def test_object_with_a_chunk_above_max_payload_is_neither_listed_nor_serve
             return (await shop.state("OBJ_files"))["last_seq"] == last_seq
 
         await eventually(has_caught_up, within_s=30)
-        assert await use_objects(fleet["shop"], read_objects) == {"firmware": FIRMWARE}
         await use_objects(fleet["shop"], expect_no_large_object)

@@ -69,7 +69,7 @@ pub enum Command {
         /// The `history` of the backup's capture, which must follow its last message. It is ignored before format 13.
         #[serde(default)]
         history: Vec<u8>,
-        /// They are from a `CapturedStream`, and must follow its messages. Needs format 13.
+        /// They are from a `CapturedStream`, and all but the corrections must follow its messages. Needs format 13.
         #[serde(default)]
         supplements: Vec<Vec<u8>>,
     },

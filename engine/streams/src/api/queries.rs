@@ -340,7 +340,7 @@ pub struct CapturedStream {
     pub dead_letters: Vec<LetterBackup>,
     /// The encoded identity of its history, which is empty before format 13.
     pub history: Vec<u8>,
-    /// The IDs of removed messages and the due times of schedules (`docs/formats.md#backups`).
+    /// The IDs of removed messages, the due times of schedules and corrections (`docs/formats.md#backups`).
     pub supplements: Vec<Vec<u8>>,
 }
 

@@ -115,7 +115,7 @@ impl Consumer {
                 if !std::mem::replace(&mut self.leader.has_scanned, true) {
                     self.leader.scanned_to = ctx.store.totals().last_seq;
                 }
-                if self.leader.markers.is_empty() {
+                if self.leader.markers.is_empty() || ctx.may_lack_keys {
                     self.finish_no_wait_requests(ctx);
                 }
                 return false;

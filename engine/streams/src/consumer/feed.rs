@@ -4,10 +4,10 @@
 use super::pull::NEVER;
 use super::removal_scan::{RemovalScan, Scope};
 use super::{Consumer, ConsumerContext, Consumers};
-use crate::api::{AckPolicy, Address, ConsumerConfig};
+use crate::api::{AckPolicy, Address, ClockCorrection, ConsumerConfig};
 use crate::encoding::headers::find_header;
 use crate::entry::InboundMessage;
-use crate::history::{HistoryNotice, Notice, RemovalNotice};
+use crate::history::{HistoryNotice, Notice, RemovalNotice, NOTICE_CORRECTIONS_MAX};
 use crate::store::BlockStorage;
 
 /// In a consumer's metadata, asks for the history.
@@ -47,6 +47,8 @@ impl ConsumerConfig {
 pub(super) struct Feed {
     /// The newest epoch that the copy has been told of.
     epoch_id: u64,
+    /// The newest correction of early timestamps that it has been told of.
+    correction: Option<ClockCorrection>,
     reports: Option<Reports>,
 }
 
@@ -114,7 +116,7 @@ impl Consumer {
         self.reports().is_some_and(|reports| reports.delay_ns.is_some())
     }
 
-    /// Tells the copy of an epoch that is new to it. Call before anything else is sent to the deliver subject.
+    /// Tells the copy of an epoch or a correction that is new to it. Call before anything else is sent to the deliver subject.
     #[inline]
     pub(super) fn announce_history<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         if self.leader.feed.is_none() && !self.config.asks_for_history() {
@@ -125,14 +127,20 @@ impl Consumer {
             reports.run_timer(lineage.end.removals, ctx.now_ns);
         }
         let Some(epoch_id) = lineage.newest_id().filter(|_| self.leader.push.bound) else { return };
+        let correction = ctx.corrections.newest();
         match &mut self.leader.feed {
-            Some(feed) if feed.epoch_id == epoch_id => return,
-            Some(feed) => feed.epoch_id = epoch_id,
-            None => self.leader.feed = Some(Box::new(Feed { epoch_id, reports: self.begin_reports(ctx) })),
+            Some(feed) if feed.epoch_id == epoch_id && feed.correction == correction => return,
+            Some(feed) => {
+                feed.epoch_id = epoch_id;
+                feed.correction = correction;
+            }
+            None => self.leader.feed = Some(Box::new(Feed { epoch_id, correction, reports: self.begin_reports(ctx) })),
         }
         let pending = if self.is_counting(ctx.store, ctx.step) { 0 } else { self.num_pending(ctx.store) };
         let reports_after = self.reports().map(|reports| reports.reported);
-        self.send_notice(&Notice::History(HistoryNotice { lineage: lineage.clone(), pending, reports_after }), ctx);
+        let corrections = ctx.corrections.latest(NOTICE_CORRECTIONS_MAX);
+        let notice = HistoryNotice { lineage: lineage.clone(), pending, reports_after, corrections };
+        self.send_notice(&Notice::History(notice), ctx);
     }
 
     fn begin_reports<B: BlockStorage>(&mut self, ctx: &ConsumerContext<'_, B>) -> Option<Reports> {

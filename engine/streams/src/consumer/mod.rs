@@ -75,7 +75,7 @@ use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
 use crate::formats::{Format, Rule};
-use crate::history::History;
+use crate::history::{Corrections, History};
 use crate::store::{BlockStorage, Filter, Step, Store, Tally};
 pub(crate) use early::EarlyStart;
 use holds::Holds;
@@ -106,6 +106,9 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) history: &'a History,
     /// The stream is a mirror that is being rebuilt, so nothing is delivered.
     pub(crate) is_withheld: bool,
+    /// The stream is a mirror that may yet get a value for a key that has vanished, so markers wait.
+    pub(crate) may_lack_keys: bool,
+    pub(crate) corrections: &'a Corrections,
 }
 
 /// Maximum length of a `DeliveryRun`.

@@ -91,7 +91,7 @@ impl Consumer {
     #[inline]
     pub(super) fn deliver_markers<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
         let mut has_worked = false;
-        while self.has_markers(ctx.history) && self.is_caught_up(ctx) {
+        while self.has_markers(ctx.history) && !ctx.may_lack_keys && self.is_caught_up(ctx) {
             if ctx.store.has_done(ctx.step) {
                 return true;
             }

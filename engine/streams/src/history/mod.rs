@@ -3,15 +3,19 @@
 //! The [`lineage`] says which leader has assigned which sequences. The [`journal`] of a bucket has its recent removals.
 //! Both are replicated state. A copy gets them as [`notices`] between its deliveries.
 
+mod corrections;
 mod journal;
 mod lineage;
 mod notices;
+mod uncopied;
 
 use natsfleet_core::collections::hash::siphash;
 
+pub(crate) use corrections::Corrections;
 pub(crate) use journal::Journal;
 pub(crate) use lineage::{Kinship, Lineage, Point};
-pub(crate) use notices::{HistoryNotice, Notice, RemovalNotice, REMOVED_RANGES_MAX};
+pub(crate) use notices::{HistoryNotice, Notice, RemovalNotice, NOTICE_CORRECTIONS_MAX, REMOVED_RANGES_MAX};
+pub(crate) use uncopied::UncopiedKeys;
 
 use crate::encoding::binary::{Reader, Writer};
 use crate::entry::{push_record, EntryBuilder, RecordKind};
@@ -51,6 +55,7 @@ pub(crate) struct History {
     journals: Option<Box<Journals>>,
     /// In a mirror: the keys and objects that have lost their last message, also before a rebuild.
     vanished: Option<Box<Journal>>,
+    pub(crate) uncopied: UncopiedKeys,
     /// The current entry has removed a message.
     has_removed: bool,
     /// The ID that this replica uses while it leads. Not replicated.
@@ -61,7 +66,15 @@ impl History {
     /// `seed` must be unique to this opening of the stream.
     pub(crate) fn new(seed: u64) -> Self {
         let own_id = derive_id(seed);
-        Self { lineage: Lineage::default(), leader_id: 0, journals: None, vanished: None, has_removed: false, own_id }
+        Self {
+            lineage: Lineage::default(),
+            leader_id: 0,
+            journals: None,
+            vanished: None,
+            uncopied: UncopiedKeys::default(),
+            has_removed: false,
+            own_id,
+        }
     }
 
     pub(crate) fn lineage(&self) -> &Lineage {
@@ -141,6 +154,7 @@ impl History {
     /// Begins a history that shares nothing with the one so far. The stream must be empty and start at sequence 1.
     pub(crate) fn start_over(&mut self) {
         let id = derive_id(self.lineage.newest_id().unwrap_or_default());
+        self.uncopied = UncopiedKeys::default();
         self.lineage = Lineage::default();
         self.lineage.begin_epoch(id);
         if self.journals.take().is_some() {
@@ -208,6 +222,7 @@ impl History {
         if let Some(vanished) = &self.vanished {
             vanished.save(out);
         }
+        self.uncopied.save(out);
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
@@ -219,6 +234,7 @@ impl History {
         if rest.u8()? == 1 {
             self.vanished = Some(Box::new(Journal::restore(rest)?));
         }
+        self.uncopied = UncopiedKeys::restore(rest)?;
         Some(())
     }
 }

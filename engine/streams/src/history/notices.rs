@@ -4,6 +4,7 @@
 //! a copy that misses one finds a gap. The payload is that sequence and the fields, as varints.
 
 use super::Lineage;
+use crate::api::ClockCorrection;
 use crate::encoding::binary::{push_varint, read_varint, Reader};
 use crate::entry::InboundMessage;
 use crate::store::{SeqSet, SEQUENCE_MAX};
@@ -12,8 +13,10 @@ const HISTORY_HEADERS: &[u8] = b"NATS/1.0 100 History\r\n\r\n";
 const REMOVALS_HEADERS: &[u8] = b"NATS/1.0 100 Removals\r\n\r\n";
 /// The ranges in one notice, which then has a few hundred bytes and passes any link.
 pub(crate) const REMOVED_RANGES_MAX: usize = 128;
+/// A notice has only so many of the origin's latest corrections, for the same reason.
+pub(crate) const NOTICE_CORRECTIONS_MAX: usize = 32;
 
-/// Precedes a consumer's first delivery, and the first one of each later epoch.
+/// Precedes a consumer's first delivery, and the first one after a later epoch or correction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HistoryNotice {
     pub(crate) lineage: Lineage,
@@ -21,6 +24,8 @@ pub(crate) struct HistoryNotice {
     pub(crate) pending: u64,
     /// Set if the origin reports its removals: those after this count.
     pub(crate) reports_after: Option<u64>,
+    /// The corrections of early timestamps, oldest first. They take the rest of the payload, with 16 bytes each.
+    pub(crate) corrections: Vec<ClockCorrection>,
 }
 
 /// A part of a report of the sequences that hold no message for the consumer.
@@ -83,11 +88,20 @@ impl HistoryNotice {
         self.lineage.write(out);
         push_varint(out, self.pending);
         push_varint(out, self.reports_after.map_or(0, |count| count + 1));
+        for correction in &self.corrections {
+            out.extend_from_slice(&correction.from_ns.to_le_bytes());
+            out.extend_from_slice(&correction.to_ns.to_le_bytes());
+        }
     }
 
     pub(crate) fn read(rest: &mut Reader<'_>) -> Option<Self> {
         let (lineage, pending) = (Lineage::read(rest)?, read_number(rest)?);
-        Some(Self { lineage, pending, reports_after: read_number(rest)?.checked_sub(1) })
+        let reports_after = read_number(rest)?.checked_sub(1);
+        let mut corrections = Vec::new();
+        while !rest.0.is_empty() && corrections.len() < NOTICE_CORRECTIONS_MAX {
+            corrections.push(ClockCorrection { from_ns: rest.i64()?, to_ns: rest.i64()? });
+        }
+        Some(Self { lineage, pending, reports_after, corrections })
     }
 }
 

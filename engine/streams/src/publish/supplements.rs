@@ -7,7 +7,7 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 use super::dedupe::{Record, PAGE_BYTES};
 use super::records::PublisherRecord;
 use super::Ingest;
-use crate::api::{ApiError, Effects, StreamContext};
+use crate::api::{ApiError, ClockCorrection, Effects, StreamContext};
 use crate::encoding::binary::{Reader, Writer};
 use crate::formats::{Format, Rule};
 use crate::retention::{Contents, Loading};
@@ -15,6 +15,7 @@ use crate::store::{BlockStorage, Step, Unfinished, MESSAGE_WORK};
 
 const REMOVED_IDS: u8 = 1;
 const DUE_TIMES: u8 = 2;
+const CORRECTIONS: u8 = 3;
 
 /// A capture examines so many of the newest pages of the duplicate window, which is 16 MiB. Publishes wait meanwhile.
 const ID_PAGES_MAX: usize = 256;
@@ -28,6 +29,8 @@ enum Supplement<'a> {
     RemovedIds(Vec<Record<'a>>),
     /// When schedules fire next, each with the sequence of its definition.
     DueTimes(Vec<(i64, u64)>),
+    /// The corrections of early timestamps, each with a sequence after which it concerns no message.
+    Corrections(Vec<(ClockCorrection, u64)>),
 }
 
 impl<'a> Supplement<'a> {
@@ -36,6 +39,7 @@ impl<'a> Supplement<'a> {
         match rest.u8().filter(|_| bytes.len() <= SUPPLEMENT_BYTES_MAX)? {
             REMOVED_IDS => read_list(rest, Record::read).map(Self::RemovedIds),
             DUE_TIMES => read_list(rest, |rest| Some((rest.i64()?, rest.u64()?))).map(Self::DueTimes),
+            CORRECTIONS => read_list(rest, read_correction).map(Self::Corrections),
             _ => None,
         }
     }
@@ -57,9 +61,22 @@ impl<'a> Supplement<'a> {
                     out.u64(seq);
                 }
             }
+            Self::Corrections(corrections) => {
+                out.u8(CORRECTIONS);
+                for &(correction, last_seq) in corrections {
+                    out.u64(correction.from_ns as u64);
+                    out.u64(correction.to_ns as u64);
+                    out.u64(last_seq);
+                }
+            }
         }
         bytes
     }
+}
+
+fn read_correction(rest: &mut Reader<'_>) -> Option<(ClockCorrection, u64)> {
+    let correction = ClockCorrection { from_ns: rest.i64()?, to_ns: rest.i64()? };
+    Some((correction, rest.u64()?))
 }
 
 fn read_list<'a, T>(mut rest: Reader<'a>, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<Vec<T>> {
@@ -74,6 +91,7 @@ fn read_list<'a, T>(mut rest: Reader<'a>, read: impl Fn(&mut Reader<'a>) -> Opti
 #[derive(Debug, Default)]
 pub(crate) struct SupplementsDraft {
     pub(crate) encoded: Vec<Vec<u8>>,
+    has_corrections: bool,
     id_pages: usize,
     schedules: usize,
     last_due: Option<(i64, u64)>,
@@ -88,6 +106,12 @@ impl SupplementsDraft {
         step: Step,
     ) -> Result<(), Unfinished> {
         let store = contents.store();
+        let corrections = &contents.expiry().corrections;
+        if !self.has_corrections && corrections.newest().is_some() {
+            let list = corrections.iter().map(|correction| (correction, corrections.last_seq())).collect();
+            self.encoded.push(Supplement::Corrections(list).encode());
+            self.has_corrections = true;
+        }
         for page in ingest.dedupe.newest_pages(ID_PAGES_MAX).skip(self.id_pages) {
             let mut records = read_list(Reader(page), Record::read).unwrap_or_default();
             store.add_work(records.len() as u64);
@@ -111,7 +135,8 @@ impl SupplementsDraft {
     }
 }
 
-/// Proposes the supplements of a backup, or none of them if one is invalid. They must follow its messages.
+/// Proposes the supplements of a backup, or none of them if one is invalid. All but the corrections must follow
+/// its messages.
 pub(crate) fn propose_supplements(saved: &[Vec<u8>], format: Format, out: &mut Effects) -> Result<(), ApiError> {
     let refuse = |cause: &str| {
         Err(ApiError::new(ErrorCode::BadRequest, format!("message IDs and schedules cannot be restored: {cause}")))
@@ -155,6 +180,12 @@ pub(super) fn apply(
             let (schedules, _) = contents.schedules_mut();
             for (due_ns, seq) in times {
                 schedules.restore_due_time(seq, due_ns);
+            }
+        }
+        Supplement::Corrections(corrections) => {
+            contents.store().add_work(corrections.len() as u64 * MESSAGE_WORK);
+            for (correction, last_seq) in corrections {
+                contents.expiry_mut().corrections.adopt(correction, last_seq);
             }
         }
     }

@@ -225,6 +225,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         };
         let DirectGet { filter, latest, position, .. } = progress;
         let filter = filter.get_or_insert_with(|| Filter::new(request.multi_last.iter().map(String::as_bytes)));
+        self.gaps.check_values(filter, self.store)?;
         let found = latest.advance(self.store, filter, (up_to, SUBJECTS_MAX), self.step)?;
         if found.len() > SUBJECTS_MAX {
             return Err("413 Too Many Results".into());
@@ -247,6 +248,10 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         let (DirectGet { search, filter, count, position, .. }, step) = (progress, self.step);
         let subjects = Some(request.next_by_subj.as_bytes()).filter(|subject| !subject.is_empty());
         let filter = filter.get_or_insert_with(|| Filter::new(subjects));
+        // Without a subject, the request is for a range of sequences and not for keys.
+        if subjects.is_some() {
+            self.gaps.check_values(filter, self.store)?;
+        }
         let start =
             request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns, &mut search.time))?;
         position.total = count.advance(self.store, filter, start, step)?;

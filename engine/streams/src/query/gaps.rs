@@ -1,20 +1,26 @@
 //! Keeps a copy of a bucket from answering that a key is deleted or absent, when it has only failed to copy it.
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
-use natsfleet_core::subjects::subject::matches;
+use natsfleet_core::subjects::subject::{has_wildcard, matches};
 
 use crate::api::ApiError;
 use crate::consumer::is_deletion;
 use crate::encoding::headers::find_header;
-use crate::history::Journal;
-use crate::store::Message;
+use crate::history::{Journal, UncopiedKeys};
+use crate::store::{BlockStorage, Filter, Message, Store};
 
 /// Marks the delete marker that a bucket stores in place of a value that was too large for a link.
 pub(crate) const NOT_COPIED_HEADER: &str = "Natsfleet-Not-Copied";
 
-/// Why a copy cannot answer the get of a key.
+/// Returns whether a message is such a marker.
+#[inline]
+pub(crate) fn is_substitute(headers: &[u8], payload: &[u8]) -> bool {
+    payload.is_empty() && find_header(headers, NOT_COPIED_HEADER).is_some()
+}
+
+/// Why a copy cannot answer a get or a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Gap {
+pub(crate) enum Gap {
     TooLarge,
     NotArrived,
 }
@@ -33,7 +39,9 @@ impl From<Gap> for ApiError {
     fn from(gap: Gap) -> Self {
         let description = match gap {
             Gap::TooLarge => "this copy lacks a message that exceeds the max_payload of a link to its origin",
-            Gap::NotArrived => "the mirror may lack this key until it has space and has caught up with its origin",
+            Gap::NotArrived => {
+                "the mirror may lack a requested key until it has space and has caught up with its origin"
+            }
         };
         Self::new(ErrorCode::Unavailable, description)
     }
@@ -57,6 +65,8 @@ pub(crate) struct Gaps<'a> {
     /// one, and cannot be told from those.
     pub(crate) lacks_chunks: bool,
     pub(crate) missing_keys: MissingKeys<'a>,
+    /// The keys that look deleted because their value was too large.
+    pub(crate) too_large: Option<&'a UncopiedKeys>,
 }
 
 impl Gaps<'_> {
@@ -76,10 +86,39 @@ impl Gaps<'_> {
         Ok(())
     }
 
+    /// Checks that the store has a message for each key that matches the filter.
+    pub(crate) fn check_subjects(&self, filter: &Filter, store: &Store<impl BlockStorage>) -> Result<(), Gap> {
+        let is_absent = |subject: &[u8]| store.subject_by_name(subject).is_none();
+        let removals = match self.missing_keys {
+            MissingKeys::None => return Ok(()),
+            MissingKeys::Any => None,
+            MissingKeys::Vanished(journal, place) => journal.iter_from(place),
+        };
+        let may_lack_key = match removals {
+            Some(mut removals) => {
+                removals.any(|removal| filter.matches(&removal.subject) && is_absent(&removal.subject))
+            }
+            None => {
+                filter.is_all() || filter.subjects().iter().any(|subject| has_wildcard(subject) || is_absent(subject))
+            }
+        };
+        if may_lack_key {
+            return Err(Gap::NotArrived);
+        }
+        Ok(())
+    }
+
+    /// Like `check_subjects`, and also checks that none of those keys wrongly looks deleted.
+    pub(crate) fn check_values(&self, filter: &Filter, store: &Store<impl BlockStorage>) -> Result<(), Gap> {
+        if self.too_large.is_some_and(|keys| keys.has_any(store, |subject| filter.matches(subject))) {
+            return Err(Gap::TooLarge);
+        }
+        self.check_subjects(filter, store)
+    }
+
     /// Checks the answer that this is the last message of its subject.
     pub(super) fn check_last(&self, message: &Message<'_>) -> Result<(), Gap> {
-        let is_substitute = message.payload.is_empty() && find_header(message.headers, NOT_COPIED_HEADER).is_some();
-        if is_substitute || (self.lacks_chunks && is_deletion(message)) {
+        if is_substitute(message.headers, message.payload) || (self.lacks_chunks && is_deletion(message)) {
             return Err(Gap::TooLarge);
         }
         Ok(())

@@ -1,12 +1,12 @@
 //! Finds the messages that have outlived their TTL or the stream's `max_age`.
 
-use super::corrections::Corrections;
 use super::deadlines::{Deadline, Deadlines};
 use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::{parse_ttl_as, PublishHeaders, Ttl};
 use crate::encoding::pieces::Pieces;
 use crate::formats::{Format, Rule};
+use crate::history::Corrections;
 use crate::store::{BlockStorage, Halt, Step, Store, Unfinished, Unreadable, MESSAGE_WORK};
 
 /// TTL deadlines and the position of the `max_age` scan.

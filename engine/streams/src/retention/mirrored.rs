@@ -119,6 +119,18 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     #[inline]
+    pub(crate) fn set_may_lack_keys(&mut self, may_lack_keys: bool) {
+        if std::mem::replace(&mut self.may_lack_keys, may_lack_keys) && !may_lack_keys {
+            self.consumers.wake_all();
+        }
+    }
+
+    /// Notes that the message at `seq` shows its key or object as deleted, because the value could not be copied.
+    pub(crate) fn note_uncopied(&mut self, subject: &[u8], seq: u64) {
+        self.history.uncopied.add(subject, seq, &self.store);
+    }
+
+    #[inline]
     pub(crate) fn set_withheld(&mut self, is_withheld: bool) {
         if std::mem::replace(&mut self.is_withheld, is_withheld) && !is_withheld {
             self.consumers.wake_all();

@@ -1,6 +1,5 @@
 //! The messages and consumers of a stream, and every rule that removes a message.
 
-mod corrections;
 mod deadlines;
 mod expiry;
 mod limits;
@@ -59,6 +58,8 @@ pub(crate) struct Contents<B: BlockStorage> {
     pub(crate) history: History,
     /// Derived from the progress of the stream's mirror.
     is_withheld: bool,
+    /// The stream is a mirror that has followed removals early, so a key that has vanished may only have changed.
+    may_lack_keys: bool,
     pub(crate) site_usage: SiteUsage,
 }
 
@@ -123,6 +124,7 @@ impl<B: BlockStorage> Contents<B> {
             confirmed: Confirmed::default(),
             history: History::new(seed),
             is_withheld: false,
+            may_lack_keys: false,
             site_usage: SiteUsage::default(),
         }
     }
@@ -217,7 +219,18 @@ impl<B: BlockStorage> Contents<B> {
         now_ns: i64,
         ctx: &'a mut StreamContext<'_>,
     ) -> (&'a mut Consumers, ConsumerContext<'a, B>) {
-        let Self { store, consumers, recent_deliveries, step_work, confirmed, history, is_withheld, .. } = self;
+        let Self {
+            store,
+            consumers,
+            recent_deliveries,
+            step_work,
+            confirmed,
+            history,
+            is_withheld,
+            may_lack_keys,
+            expiry,
+            ..
+        } = self;
         (
             consumers,
             ConsumerContext {
@@ -234,6 +247,8 @@ impl<B: BlockStorage> Contents<B> {
                 confirmed,
                 history,
                 is_withheld: *is_withheld,
+                may_lack_keys: *may_lack_keys,
+                corrections: &expiry.corrections,
             },
         )
     }

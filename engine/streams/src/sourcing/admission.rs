@@ -12,6 +12,7 @@ use crate::encoding::headers::{find_header, parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
 use crate::formats::Rule;
 use crate::publish::{check_discard_new, check_message_size, Ingest, StagedTotals, RECORD_BYTES_MAX};
+use crate::query::is_substitute;
 use crate::retention::{Addition, Contents};
 use crate::store::{BlockStorage, Message, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -95,6 +96,10 @@ pub(super) fn store(
     }
     let seq = ingest.store_message(&message, ttl, contents, ctx);
     let stored_ns = std::mem::replace(&mut ctx.time_ns, now_ns);
+    let is_uncopied = hidden.is_some() || is_substitute(message.headers, message.payload);
+    if is_uncopied && ctx.format.has(Rule::HISTORIES) {
+        contents.note_uncopied(message.subject, seq);
+    }
     if let Some(id) = id.filter(|_| !has_known_id) {
         ingest.dedupe.add(id, seq, stored_ns.min(now_ns));
     }

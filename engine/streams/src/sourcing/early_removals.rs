@@ -1,13 +1,17 @@
 //! Notes when a mirror of a bucket has followed removals ahead of the messages that came before them at the origin.
 //!
-//! It may then have removed a key's old value without having the new one. Only gets use this, and no checkpoint has it.
+//! It may then have removed a key's old value without having the new one. Readers are then refused, or wait.
 
 use super::known_history::Change;
 use super::Sourcing;
-use crate::history::History;
+use crate::encoding::binary::{Reader, Writer};
+use crate::history::{History, Journal};
 use crate::query::{Gaps, MissingKeys};
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Store};
+
+/// In a checkpoint, stands for a sequence or a count that is not known.
+const UNKNOWN: u64 = u64::MAX;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EarlyRemovals {
@@ -23,7 +27,7 @@ impl EarlyRemovals {
     pub(super) fn after(known: Option<Self>, change: &Change<'_>, stored_seq: u64, history: &History) -> Option<Self> {
         match change {
             Change::Remove(_, notice) if notice.erases => {
-                let next_place = history.vanished().map_or(0, |journal| journal.places().end);
+                let next_place = vanished_places(history).end;
                 let first_place = known.map_or(Some(next_place), |known| known.first_place);
                 Some(Self { complete_seq: None, first_place })
             }
@@ -39,7 +43,32 @@ impl EarlyRemovals {
     }
 }
 
+fn vanished_places(history: &History) -> std::ops::Range<u64> {
+    history.vanished().map(Journal::places).unwrap_or_default()
+}
+
 impl Sourcing {
+    /// Places differ between replicas, so it writes how many keys have vanished since the first place.
+    pub(super) fn save_early_removals(&self, history: &History, out: &mut Vec<u8>) {
+        let mut out = Writer(out);
+        out.u8(self.early_removals.is_some().into());
+        if let Some(EarlyRemovals { complete_seq, first_place }) = self.early_removals {
+            let places = vanished_places(history);
+            let first_place = first_place.filter(|&place| place >= places.start);
+            out.u64(complete_seq.unwrap_or(UNKNOWN));
+            out.u64(first_place.map_or(UNKNOWN, |place| places.end.saturating_sub(place)));
+        }
+    }
+
+    pub(super) fn restore_early_removals(&mut self, history: &History, rest: &mut Reader<'_>) -> Option<()> {
+        if rest.u8()? == 1 {
+            let complete_seq = Some(rest.u64()?).filter(|&seq| seq != UNKNOWN);
+            let first_place = vanished_places(history).end.checked_sub(rest.u64()?);
+            self.early_removals = Some(EarlyRemovals { complete_seq, first_place });
+        }
+        Some(())
+    }
+
     /// Forgets the early removals once the mirror has caught up, or the stream is no longer a mirror. Call after each entry.
     #[inline]
     pub(crate) fn settle_early_removals(&mut self) {
@@ -67,6 +96,9 @@ impl Sourcing {
         let object_mirror = self.mirror().filter(|mirror| mirror.origin.has_objects);
         let progress = object_mirror.and_then(|mirror| self.progress.get(&mirror.origin.key));
         let lacks_chunks = progress.is_some_and(|progress| progress.can_fetch_skipped(u64::MAX));
-        (store, Gaps { is_copy: !self.sources.as_slice().is_empty(), lacks_chunks, missing_keys })
+        let is_copy = !self.sources.as_slice().is_empty();
+        // Unless it has skipped a chunk, an object looks deleted only because of the mirror's own limits.
+        let too_large = (is_copy && (object_mirror.is_none() || lacks_chunks)).then_some(&history.uncopied);
+        (store, Gaps { is_copy, lacks_chunks, missing_keys, too_large })
     }
 }

@@ -40,7 +40,7 @@ use crate::consumer::NEW_COPY;
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
 use crate::formats::{Format, Rule};
-use crate::history::Notice;
+use crate::history::{History, Notice};
 use crate::publish::Ingest;
 use crate::retention::{Contents, Loading};
 use crate::store::{BlockStorage, Step, Unfinished};
@@ -245,6 +245,12 @@ impl Sourcing {
         if let (Change::Adopt(identity, _), true) = (&change, may_leave) {
             self.earlier.follow(origin.key, progress, identity);
         }
+        // A source stamps its messages anew.
+        if let (Change::Adopt(_, notice), true) = (&change, origin.is_mirror) {
+            for &correction in &notice.corrections {
+                contents.expiry_mut().corrections.adopt(correction, notice.lineage.end.seq);
+            }
+        }
         self.early_removals = EarlyRemovals::after(self.early_removals, &change, progress.seq, &contents.history);
         let can_go_on = change.apply(progress, &mut self.swap, contents, step, ctx)?;
         if let Some(subscription) = subscription.as_mut().filter(|_| !can_go_on) {
@@ -254,10 +260,12 @@ impl Sourcing {
         Ok(())
     }
 
-    /// Hides the messages of a mirror that is being rebuilt and no longer has its old copy.
+    /// Hides the messages of a mirror that is being rebuilt and no longer has its old copy, and holds back the
+    /// markers of one that may lack keys.
     #[inline]
     pub(crate) fn update_withholding(&self, contents: &mut Contents<impl BlockStorage>) {
         contents.set_withheld(self.is_rebuilding() && contents.store().next_copy().is_none());
+        contents.set_may_lack_keys(self.early_removals.is_some());
     }
 
     #[inline]
@@ -349,17 +357,18 @@ impl Sourcing {
         Some(())
     }
 
-    pub(crate) fn save_histories(&self, out: &mut Vec<u8>) {
+    pub(crate) fn save_histories(&self, history: &History, out: &mut Vec<u8>) {
         known_history::save(&self.progress, out);
         self.earlier.save(out);
         self.site_positions.save(out);
+        self.save_early_removals(history, out);
     }
 
     /// Call after `restore`.
-    pub(crate) fn restore_histories(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    pub(crate) fn restore_histories(&mut self, history: &History, rest: &mut Reader<'_>) -> Option<()> {
         known_history::restore(&mut self.progress, rest)?;
         self.earlier = EarlierOrigins::restore(rest)?;
         self.site_positions = SitePositions::restore(rest)?;
-        Some(())
+        self.restore_early_removals(history, rest)
     }
 }

@@ -5,6 +5,7 @@ use super::SourcedMessage;
 use crate::api::StreamContext;
 use crate::formats::{Format, Rule};
 use crate::publish::Ingest;
+use crate::query::is_substitute;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 
@@ -58,6 +59,9 @@ fn store_at_origin_seq(
     let (id, ttl) = sourced.id_and_ttl(ctx.config);
     contents.store_mut().skip_to(seq - 1);
     contents.append(message, time_ns, ttl, ctx);
+    if is_substitute(message.headers, message.payload) && ctx.format.has(Rule::HISTORIES) {
+        contents.note_uncopied(message.subject, seq);
+    }
     if ctx.format.has(Rule::COMPLETE_RESTORES) && key == RESTORED {
         ingest.set_last_id(id);
     }

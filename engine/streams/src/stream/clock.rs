@@ -107,6 +107,8 @@ impl<B: BlockStorage> Stream<B> {
         if let Some(correction) = correction.filter(|_| self.env.format().has(Rule::CORRECTED_AGES)) {
             let totals = self.store().totals();
             self.contents.expiry_mut().corrections.add(correction, totals.first_seq, totals.last_seq);
+            // The consumers of mirrors pass it on.
+            self.contents.consumers_mut().wake_all();
         }
         let stepped_ns = stepped_ns.min(time_ns.saturating_sub(self.env.time_ns()));
         let forward = (stepped_ns > 0).then(|| ClockStep { by_ns: -stepped_ns, to_ns: time_ns });

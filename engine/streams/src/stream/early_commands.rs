@@ -65,7 +65,8 @@ impl<B: BlockStorage> Stream<B> {
             && self.early_commands.request_ids.len() < EARLY_COMMANDS_MAX
             && self.backlog_bytes() == 0
             && !self.sourcing.is_rebuilding()
-            && self.may_deliver();
+            && self.may_deliver()
+            && self.check_new_watcher(command).is_ok();
         let (command, reply) = match command {
             _ if !is_possible => return false,
             Command::DeleteConsumer { name } if self.is_watcher(name) => {

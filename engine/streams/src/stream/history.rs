@@ -3,14 +3,15 @@
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 use super::Stream;
-use crate::api::{ApiError, Effects};
+use crate::api::{ApiError, Command, DeliverPolicy, Effects};
 use crate::encoding::binary::Reader;
 use crate::entry::{EntryBuilder, InboundMessage};
 use crate::formats::{Format, Rule};
 use crate::history::{History, Lineage};
 use crate::query::Freshness;
+use crate::retention::Loading;
 use crate::sourcing::Sourcing;
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Filter};
 
 const REBUILDING_STATUS: &[u8] = b"NATS/1.0 503 Mirror Is Being Rebuilt\r\n\r\n";
 const DIFFERS_STATUS: &[u8] = b"NATS/1.0 503 Mirror Differs From Its Origin\r\n\r\n";
@@ -56,6 +57,28 @@ impl<B: BlockStorage> Stream<B> {
         Ok(())
     }
 
+    /// Fails if a list of the subjects that match the filter could omit a key that has not been copied.
+    pub(super) fn check_subject_listing(&mut self, filter: &str) -> Result<(), ApiError> {
+        self.check_complete()?;
+        let (store, gaps) = self.sourcing.store_with_gaps(&mut self.contents);
+        Ok(gaps.check_subjects(&Filter::new([filter.as_bytes()]), store)?)
+    }
+
+    /// Fails if the command creates a watcher that begins with the present keys, and one of them has not been copied.
+    pub(super) fn check_new_watcher(&mut self, command: &Command) -> Result<(), ApiError> {
+        let Command::CreateConsumer { name, config, .. } = command else { return Ok(()) };
+        let lists_keys = matches!(config.deliver_policy, DeliverPolicy::All | DeliverPolicy::LastPerSubject);
+        let is_new = self.contents.consumers().find(name).is_none() && self.contents.loading() == Loading::Idle;
+        if !(lists_keys && is_new && config.is_watcher()) {
+            return Ok(());
+        }
+        let (store, gaps) = self.sourcing.store_with_gaps(&mut self.contents);
+        if gaps.is_copy {
+            gaps.check_values(&Filter::new(config.filters().into_iter().map(str::as_bytes)), store)?;
+        }
+        Ok(())
+    }
+
     /// Fails while the stream is a mirror whose messages are not those up to its position in the origin.
     pub(super) fn check_not_rebuilding(&self) -> Result<(), ApiError> {
         if self.sourcing.is_rebuilding() {
@@ -79,21 +102,21 @@ impl<B: BlockStorage> Stream<B> {
     pub(super) fn end_history_entry(&mut self) {
         let last_seq = self.store().totals().last_seq;
         self.contents.history.advance_to(last_seq);
-        self.sourcing.update_withholding(&mut self.contents);
         self.sourcing.settle_early_removals();
+        self.sourcing.update_withholding(&mut self.contents);
     }
 
     pub(super) fn save_histories(&self, out: &mut Vec<u8>) {
         if self.format().has(Rule::HISTORIES) {
             self.contents.history.save(out);
-            self.sourcing.save_histories(out);
+            self.sourcing.save_histories(&self.contents.history, out);
         }
     }
 
     pub(super) fn restore_histories(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         if self.format().has(Rule::HISTORIES) {
             self.contents.history.restore(rest)?;
-            return self.sourcing.restore_histories(rest);
+            return self.sourcing.restore_histories(&self.contents.history, rest);
         }
         // The first epoch of a new stream includes the sequences below its `first_seq`.
         if self.env.time_ns() > i64::MIN {

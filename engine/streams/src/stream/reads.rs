@@ -131,8 +131,10 @@ impl<B: BlockStorage> Stream<B> {
     fn advance_lookup(&mut self, lookup: &mut Lookup, step: Step) -> Result<Result<QueryReply, ApiError>, Unfinished> {
         match lookup {
             Lookup::Info(request, details) => {
-                if let Some(error) = self.check_complete().err().filter(|_| !request.subjects_filter.is_empty()) {
-                    return Ok(Err(error));
+                if !request.subjects_filter.is_empty() {
+                    if let Err(error) = self.check_subject_listing(&request.subjects_filter) {
+                        return Ok(Err(error));
+                    }
                 }
                 self.await_first_message(step)?;
                 details.advance(self.store(), request, step)?;

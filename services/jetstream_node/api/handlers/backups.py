@@ -225,7 +225,14 @@ class BackupHandlers:
                 self._capacity.check_restore(account, config, size, used)
             await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
 
-        backup = await self._backups.load(store, spool, state)
+        async def add_supplements(supplements: list[bytes]) -> None:
+            if self._meta.machine.store_format < SUPPLEMENTS_FORMAT_MIN:
+                return
+            for batch in split_supplements(supplements):
+                step = SupplementsStep(msgspec.to_builtins(batch))
+                await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
+
+        backup = await self._backups.load(store, spool, state, add_supplements=add_supplements)
         if backup.bounds.first_seq and not backup.bounds.last_seq:
             await self._rpc.call_leader(stream.group, messages.MarkEmptied())
         used = await self._fetch_usage(account)
@@ -234,10 +241,7 @@ class BackupHandlers:
         await for_each_batch(list(backup.consumers.items()), lambda batch: configs.update(decode_configs(batch)))
         for consumer in configs.values():
             check_restored_consumer(request, consumer)
-        if self._meta.machine.store_format >= SUPPLEMENTS_FORMAT_MIN:
-            for supplements in split_supplements(backup.supplements):
-                step = SupplementsStep(msgspec.to_builtins(supplements))
-                await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
+        await add_supplements(backup.supplements)
         await self._restore_letters(request, stream, backup.dead_letters)
         for phase in plan_restore(backup.consumers, configs, config, now=request.now):
             await self._rpc.call_side_by_side(stream.group, (map(messages.RestoreConsumer, steps) for steps in phase))

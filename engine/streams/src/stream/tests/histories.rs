@@ -3,6 +3,7 @@
 use serde_json::{json, Value};
 
 use super::{config, setup, Harness, SECOND};
+use crate::api::{ClockCorrection, WallClock};
 use crate::entry::{EntryBuilder, InboundMessage};
 use crate::formats::Format;
 use crate::history::{Notice, RemovalNotice};
@@ -96,15 +97,11 @@ fn get_status(copy: &mut Harness, key: &str) -> String {
     copy.sent()[0].2.lines().next().unwrap().to_string()
 }
 
-#[test]
-fn erased_key_is_not_absent_while_its_next_value_may_be_on_its_way() {
-    let (mut origin, mut copy) = (bucket(), mirror());
-    origin.publish("a.1", "old");
-    connect(&mut origin, &mut copy, "");
-    carry(&mut origin, &mut copy);
+/// Has the mirror follow the secure delete of `a.1`, and miss the key's next value.
+fn erase_ahead(origin: &mut Harness, copy: &mut Harness) {
     origin.command(json!({"delete_message": {"seq": 1, "no_erase": false}})).unwrap();
     origin.publish("a.1", "new");
-    connect(&mut origin, &mut copy, "");
+    connect(origin, copy, "");
     origin.run();
     origin.advance(SECOND);
     let sent = std::mem::take(&mut origin.out.outgoing);
@@ -119,6 +116,130 @@ fn erased_key_is_not_absent_while_its_next_value_may_be_on_its_way() {
         copy.stream.handle_inbound(InboundKind::Sourced, message, copy.now_ns, &mut copy.out);
         copy.run();
     }
+}
+
+fn copied_bucket() -> (Harness, Harness) {
+    let (mut origin, mut copy) = (bucket(), mirror());
+    origin.publish("a.1", "old");
+    connect(&mut origin, &mut copy, "");
+    carry(&mut origin, &mut copy);
+    (origin, copy)
+}
+
+pub(super) fn restart(mut harness: Harness) -> Harness {
+    harness.stream.checkpoint().unwrap();
+    let state = harness.stream.replicated_state();
+    harness.stream = Stream::open(setup(), config(json!({})), harness.stream.into_blocks()).unwrap().0;
+    assert_eq!(harness.stream.replicated_state(), state);
+    harness.stream.set_leader(true, harness.now_ns, &mut harness.out);
+    harness
+}
+
+/// Returns whether a new watcher and two kinds of batched get are refused.
+pub(super) fn refuses_listings(copy: &mut Harness, filter: &str) -> [bool; 3] {
+    let config = json!({
+        "ack_policy": "none", "mem_storage": true, "deliver_policy": "last_per_subject", "filter_subject": filter,
+    });
+    let refuses_watcher = copy.command(json!({"create_consumer": {"name": "new", "config": config}})).is_err();
+    let _missing = copy.command(json!({"delete_consumer": {"name": "new"}}));
+    let subject = format!("$JS.API.DIRECT.GET.{}", copy.stream.config().name);
+    let mut refuses_get = |request: Value| {
+        copy.sent();
+        copy.inject(InboundKind::DirectGet, &subject, "inbox", request.to_string().as_bytes());
+        copy.sent()[0].2.starts_with("NATS/1.0 500 ")
+    };
+    [
+        refuses_watcher,
+        refuses_get(json!({"multi_last": [filter]})),
+        refuses_get(json!({"next_by_subj": filter, "batch": 9})),
+    ]
+}
+
+#[test]
+fn listings_are_refused_while_they_could_omit_a_key() {
+    let (mut origin, mut copy) = copied_bucket();
+    erase_ahead(&mut origin, &mut copy);
+    let subjects = || serde_json::from_value(json!({"info": {"subjects_filter": ">"}})).unwrap();
+    assert_eq!(refuses_listings(&mut copy, "a.*"), [true; 3]);
+    assert_eq!(refuses_listings(&mut copy, "a.other.*"), [false; 3]);
+    assert!(copy.stream.query(subjects(), copy.now_ns).is_err());
+
+    connect(&mut origin, &mut copy, "");
+    carry(&mut origin, &mut copy);
+    assert_eq!(refuses_listings(&mut copy, "a.*"), [false; 3]);
+    assert!(copy.stream.query(subjects(), copy.now_ns).is_ok());
+}
+
+#[test]
+fn watcher_gets_no_marker_for_a_key_that_has_only_changed() {
+    let (mut origin, mut copy) = copied_bucket();
+    let config = json!({"ack_policy": "none", "mem_storage": true, "deliver_policy": "new"});
+    copy.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap();
+    copy.pull("inbox", "9");
+    erase_ahead(&mut origin, &mut copy);
+    connect(&mut origin, &mut copy, "");
+    carry(&mut origin, &mut copy);
+    let updates: Vec<String> = copy.sent().into_iter().filter(|sent| sent.0 == "inbox").map(|sent| sent.3).collect();
+    assert_eq!(updates, ["new"]);
+}
+
+/// Sets the clock of a stream that has a message forward, and records that it was behind.
+fn correct_clock(origin: &mut Harness, to_ns: i64) {
+    let correction = Some(ClockCorrection { from_ns: 0, to_ns });
+    origin.now_ns = to_ns;
+    origin.stream.set_clock(WallClock { correction, ..WallClock::default() }, to_ns, &mut origin.out);
+    let mut entry = EntryBuilder::new(to_ns);
+    origin.stream.record_clock(&mut entry);
+    origin.commit(entry);
+}
+
+/// Checks that a stream with a `max_age` of 100 s keeps its message for that long after a correction to 1,000 s.
+fn expect_age_from_correction(mut copy: Harness) {
+    for (time_s, messages) in [(1099, 1), (1101, 0)] {
+        copy.now_ns = time_s * SECOND;
+        copy.commit(EntryBuilder::new(copy.now_ns));
+        assert_eq!(copy.stream.messages(), messages);
+    }
+}
+
+#[test]
+fn mirror_ages_early_timestamps_from_the_correction_of_its_origin() {
+    for is_connected in [false, true] {
+        let mut origin = bucket();
+        let mut copy = copy_with(json!({"subjects": [], "mirror": {"name": "KV_a"}, "max_age": 100 * SECOND}));
+        origin.publish("a.1", "x");
+        if is_connected {
+            connect(&mut origin, &mut copy, "");
+            carry(&mut origin, &mut copy);
+        }
+        correct_clock(&mut origin, 1000 * SECOND);
+        if !is_connected {
+            copy.now_ns = origin.now_ns;
+            connect(&mut origin, &mut copy, "");
+        }
+        carry(&mut origin, &mut copy);
+        expect_age_from_correction(restart(copy));
+    }
+}
+
+#[test]
+fn backup_has_the_corrections_of_early_timestamps() {
+    let mut origin = bucket();
+    origin.publish("a.1", "x");
+    correct_clock(&mut origin, 1000 * SECOND);
+    let supplements = origin.query(json!({"capture": {"id": 1, "with_consumers": false}}))["supplements"].take();
+    let mut restored = copy_with(json!({"max_age": 100 * SECOND}));
+    restored.command(json!({"end_batch": {"supplements": supplements}})).unwrap();
+    restored.publish("a.1", "x");
+    expect_age_from_correction(restored);
+}
+
+#[test]
+fn erased_key_is_not_absent_while_its_next_value_may_be_on_its_way() {
+    let (mut origin, mut copy) = copied_bucket();
+    erase_ahead(&mut origin, &mut copy);
+    assert_eq!(get_status(&mut copy, "a.1"), "NATS/1.0 500 Message Not Copied Yet");
+    let mut copy = restart(copy);
     assert_eq!(get_status(&mut copy, "a.1"), "NATS/1.0 500 Message Not Copied Yet");
     assert_eq!(get_status(&mut copy, "a.2"), "NATS/1.0 404 Message Not Found");
 

@@ -3,6 +3,7 @@
 use natsfleet_core::protocol::oversized::Oversized;
 use serde_json::json;
 
+use super::histories::{refuses_listings, restart};
 use super::untrusted_origin::{attached_copy, receive};
 use super::{text, Harness};
 
@@ -38,6 +39,20 @@ fn bucket_replaces_the_old_value_with_a_marker() {
     deliver_three(&mut bucket);
     assert_eq!(bucket.stored(), [(2, String::new()), (3, "next".into())]);
     assert!(bucket.headers(2).contains("KV-Operation: DEL\r\nNatsfleet-Not-Copied: 2000 bytes exceed 1000\r\n"));
+}
+
+#[test]
+fn bucket_refuses_listings_of_a_skipped_key_until_that_changes() {
+    let settings = json!({"name": "KV_b", "subjects": [], "mirror": {"name": "O"}, "max_msgs_per_subject": 1});
+    let (mut bucket, mut changed) = (attached_copy(settings.clone()), attached_copy(settings));
+    deliver_three(&mut bucket);
+    let mut bucket = restart(bucket);
+    assert_eq!(refuses_listings(&mut bucket, ">"), [true; 3]);
+    assert_eq!(refuses_listings(&mut bucket, "other"), [false; 3]);
+
+    deliver_three(&mut changed);
+    receive(&mut changed, "$JS.ACK.O.c.1.4.4.40.0@k", "", "small");
+    assert_eq!(refuses_listings(&mut changed, ">"), [false; 3]);
 }
 
 #[test]

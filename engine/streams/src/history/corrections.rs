@@ -27,7 +27,31 @@ impl Corrections {
         if self.0.len() == CORRECTIONS_MAX {
             self.0.remove(0);
         }
+        let last_seq = last_seq.max(self.last_seq());
         self.0.push(Recorded { correction, last_seq });
+    }
+
+    /// Records a correction from a backup or from a mirror's origin. Its messages, up to `last_seq`, may be still to come.
+    pub(crate) fn adopt(&mut self, correction: ClockCorrection, last_seq: u64) {
+        if correction.from_ns < correction.to_ns {
+            self.add(correction, 0, last_seq);
+        }
+    }
+
+    /// Returns a sequence after which no message is concerned.
+    #[inline]
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.0.last().map_or(0, |recorded| recorded.last_seq)
+    }
+
+    #[inline]
+    pub(crate) fn newest(&self) -> Option<ClockCorrection> {
+        self.iter().next_back()
+    }
+
+    /// Returns the newest corrections, oldest first.
+    pub(crate) fn latest(&self, count: usize) -> Vec<ClockCorrection> {
+        self.iter().skip(self.0.len().saturating_sub(count)).collect()
     }
 
     pub(crate) fn includes(&self, wanted: ClockCorrection) -> bool {
@@ -35,8 +59,8 @@ impl Corrections {
     }
 
     #[inline]
-    pub(super) fn may_concern(&self, seq: u64) -> bool {
-        self.0.last().is_some_and(|recorded| seq <= recorded.last_seq)
+    pub(crate) fn may_concern(&self, seq: u64) -> bool {
+        seq <= self.last_seq()
     }
 
     /// Returns the time from which a message with this timestamp ages.
@@ -52,7 +76,7 @@ impl Corrections {
 
     /// Returns a timestamp up to which every message ages from `age_start_ns` or earlier.
     #[inline]
-    pub(super) fn timestamp_limit_ns(&self, mut age_start_ns: i64) -> i64 {
+    pub(crate) fn timestamp_limit_ns(&self, mut age_start_ns: i64) -> i64 {
         for correction in self.iter().rev() {
             if correction.to_ns > age_start_ns {
                 age_start_ns = age_start_ns.min(correction.from_ns.saturating_sub(1));
@@ -61,11 +85,11 @@ impl Corrections {
         age_start_ns
     }
 
-    fn iter(&self) -> impl DoubleEndedIterator<Item = ClockCorrection> + '_ {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = ClockCorrection> + '_ {
         self.0.iter().map(|recorded| recorded.correction)
     }
 
-    pub(super) fn save(&self, out: &mut Vec<u8>) {
+    pub(crate) fn save(&self, out: &mut Vec<u8>) {
         let mut out = Writer(out);
         out.u64(self.0.len() as u64);
         for Recorded { correction, last_seq } in &self.0 {
@@ -75,7 +99,7 @@ impl Corrections {
         }
     }
 
-    pub(super) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         for _ in 0..rest.u64()? {
             let correction = ClockCorrection { from_ns: rest.i64()?, to_ns: rest.i64()? };
             self.0.push(Recorded { correction, last_seq: rest.u64()? });
