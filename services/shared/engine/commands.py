@@ -121,7 +121,7 @@ class EndBatch(Command[LoadResult], frozen=True):
     history: bytes = b""
     """The `history` of the backup's capture, which must follow its last message. It is ignored before format 13."""
     supplements: Sequence[bytes] = ()
-    """They are from a `CapturedStream`, and must follow its messages. Needs format 13."""
+    """They are from a `CapturedStream`, and all but the corrections must follow its messages. Needs format 13."""
 
 
 class Unpin(Command[None], frozen=True):

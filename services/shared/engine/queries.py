@@ -118,7 +118,7 @@ class CapturedStream(Struct, frozen=True):
     history: bytes
     """The encoded identity of its history, which is empty before format 13."""
     supplements: list[bytes]
-    """The IDs of removed messages and the due times of schedules (`docs/formats.md#backups`)."""
+    """The IDs of removed messages, the due times of schedules and corrections (`docs/formats.md#backups`)."""
 
 
 Concern: TypeAlias = Literal["stalled", "near_retention", "behind", "redelivering"]
