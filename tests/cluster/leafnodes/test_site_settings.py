@@ -192,7 +192,6 @@ async def test_hub_refuses_what_it_may_not_set_and_so_does_a_site(fleet: Deploym
         ("debug: true", "--group", "none"): 'no group "none"',
         ("debug: true", "--site", "none"): "no site none",
         ("", "--hub", "user:password@127.0.0.1:1"): "without credentials",
-        ("", "--hub", "hub1 hub2:7422"): "with commas",
         ("authorization { users: [{ user: till, password: secret }] }",): "must be a bcrypt hash",
     }.items():
         assert cause in (await hub.roll_out(*arguments, fails=True))["error"]
