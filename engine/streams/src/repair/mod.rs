@@ -9,7 +9,7 @@ mod inquiry;
 mod tests;
 mod wire;
 
-use crate::store::{BlockStorage, RepairedBlock, SeqSet, Store, Unreadable};
+use crate::store::{BlockStorage, RepairedBlock, SeqSet, Store, Unreadable, SEQUENCE_MAX};
 use crate::stream::{Effects, Stream};
 use inquiry::{Inquiry, Progress};
 use wire::{Request, Response};
@@ -31,6 +31,8 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const RESPONSE_SEQS_MAX: usize = 8192;
 const COPIED_BYTES_MAX: usize = 64 << 20;
 const LOSS_SEQS_MAX: usize = 16_384;
+/// Stands for a mirror's next copy in a request. A replica whose swap has stopped at damage answers that it is corrupt.
+const NEXT_COPY_SEQ: u64 = SEQUENCE_MAX;
 
 /// Another member of the stream's group.
 #[derive(Debug, Clone, Copy)]
@@ -115,6 +117,10 @@ pub fn answer<B: BlockStorage>(stream: Option<&mut Stream<B>>, term: u64, reques
             break;
         }
         response.covered.insert(seq);
+        if seq == NEXT_COPY_SEQ && store.has_damaged_next_copy() {
+            response.corrupt.insert(seq);
+            continue;
+        }
         if seq > store.totals().last_seq {
             response.unreached.insert(seq);
             continue;
@@ -245,6 +251,9 @@ impl Repair {
         let mut wanted = if has_room { stream.store().unreadable() } else { SeqSet::default() };
         // The answers say how far each peer has applied the log.
         stream.replay_mismatch().into_iter().for_each(|seq| wanted.insert(seq));
+        if stream.store().has_damaged_next_copy() {
+            wanted.insert(NEXT_COPY_SEQ);
+        }
         let progress = self.inquiry.advance(&wanted, view, now_ns);
         self.is_round_complete = matches!(progress, Progress::Complete);
         match progress {
@@ -306,6 +315,10 @@ impl Repair {
             stream.accept_mismatch(out);
             self.due_ns = now_ns;
         }
+        if source.is_none() && self.has_no_better_next_copy(stream, view, now_ns) {
+            stream.give_up_next_copy(out);
+            self.due_ns = now_ns;
+        }
         if source.is_none() && !stream.must_reopen() && now_ns >= self.started_ns + LOSS_DELAY_NS {
             self.declare_loss(stream, view, now_ns, out);
         }
@@ -318,6 +331,21 @@ impl Repair {
         view.peers.iter().filter(|peer| !self.is_exempt(peer, now_ns)).all(|peer| {
             let answers = self.inquiry.answers(peer.node).filter(|answers| answers.covered.contains(seq));
             answers.is_some_and(|answers| answers.applied == applied || (answers.applied < applied && is_overdue))
+        })
+    }
+
+    /// Returns whether the swap has stopped at damage, and every peer's has too or is not reached. It is not enough that a
+    /// peer has applied the same entries, because it may be in the middle of a swap that succeeds.
+    fn has_no_better_next_copy<B: BlockStorage>(&self, stream: &Stream<B>, view: &GroupView, now_ns: u64) -> bool {
+        if !stream.store().has_damaged_next_copy() {
+            return false;
+        }
+        let is_overdue = now_ns >= self.started_ns + STALL_NS_MAX;
+        view.peers.iter().filter(|peer| !self.is_exempt(peer, now_ns)).all(|peer| {
+            let Some(answers) = self.inquiry.answers(peer.node) else { return false };
+            let has_stopped = answers.failed.contains(NEXT_COPY_SEQ) && answers.applied <= stream.applied();
+            let is_behind = answers.covered.contains(NEXT_COPY_SEQ) && answers.applied < stream.applied();
+            has_stopped || (is_behind && is_overdue)
         })
     }
 
@@ -340,8 +368,8 @@ impl Repair {
         // The leader has removed a message that this replica still has after the same entries.
         let has_extra =
             !view.is_leader && answers.applied <= applied && !answers.removed.intersection(corrupt).is_empty();
-        let has_passed_mismatch = stream.replay_mismatch().is_some() && answers.applied > applied;
-        stream.stall().is_some_and(is_past) || has_extra || has_passed_mismatch
+        let cannot_repeat = stream.replay_mismatch().is_some() || stream.store().has_damaged_next_copy();
+        stream.stall().is_some_and(is_past) || has_extra || (cannot_repeat && answers.applied > applied)
     }
 
     /// Proposes the loss of the messages that are damaged here and that every other replica has failed to supply.

@@ -1,5 +1,6 @@
 //! Readers and repair, on replicas whose files are damaged while a reference replica stays intact.
 
+mod next_copy;
 mod replay;
 
 use std::cell::{Cell, RefCell};

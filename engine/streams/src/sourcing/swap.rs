@@ -1,6 +1,7 @@
 //! Replaces the messages of a mirror with the next copy of its bucket. See `docs/design/copies.md#rebuilding`.
 //!
 //! The swap follows the record that makes it due, within the same entry. No reader and no checkpoint sees a part of it.
+//! A damaged block stalls the entry, until a [`crate::repair::Repair`] has the replica rebuilt or gives the copy up.
 
 use super::origin::Origin;
 use super::table::Source;
@@ -21,8 +22,8 @@ enum Ending {
     Stored,
     /// The mirror's own limits have refused one, as on every replica.
     Refused,
-    /// This replica cannot read one.
-    Damaged,
+    /// No replica can read them all.
+    GivenUp,
 }
 
 /// The progress of a swap. It exists only within an entry.
@@ -65,7 +66,7 @@ impl Swap {
             let Some(records) = &mut self.records else {
                 match contents.store_mut().open_collected(step)? {
                     Collected::Records(records) => self.records = Some(records),
-                    Collected::Damaged => return Ok(Ending::Damaged),
+                    Collected::GivenUp => return Ok(Ending::GivenUp),
                     Collected::End => return Ok(Ending::Stored),
                 }
                 continue;
@@ -96,8 +97,6 @@ fn is_oversized(copy: &NextCopy, max_bytes: i64) -> bool {
 
 impl Sourcing {
     /// Swaps in the next copy if that is due. Call after each record. After an error, another call continues.
-    ///
-    /// Returns false if the result may differ from that of the other replicas.
     #[inline]
     pub(crate) fn swap_if_due(
         &mut self,
@@ -105,29 +104,34 @@ impl Sourcing {
         contents: &mut Contents<impl BlockStorage>,
         step: Step,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<bool, Halt> {
-        let Some(copy) = contents.store().next_copy() else { return Ok(true) };
+    ) -> Result<(), Halt> {
+        let Some(copy) = contents.store().next_copy() else { return Ok(()) };
         if self.swap.is_none() && self.is_rebuilding() && !is_oversized(copy, ctx.config.max_bytes) {
-            return Ok(true);
+            return Ok(());
         }
-        let ending = self.continue_swap(ingest, contents, step, ctx)?;
+        let swapped = self.continue_swap(ingest, contents, step, ctx);
+        if matches!(swapped, Err(Halt::Unreadable(_))) {
+            // Readers do not wait for a stalled stream as they do for a busy one.
+            contents.set_withheld(true);
+        }
+        swapped?;
         self.swap = None;
         contents.store_mut().drop_next_copy();
         self.update_withholding(contents);
-        Ok(ending != Some(Ending::Damaged) || ctx.config.num_replicas <= 1)
+        Ok(())
     }
 
-    /// Returns `None`, and leaves the messages as they are, if the stream is no longer that mirror.
+    /// Leaves the messages as they are if the stream is no longer that mirror.
     fn continue_swap(
         &mut self,
         ingest: &mut Ingest,
         contents: &mut Contents<impl BlockStorage>,
         step: Step,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Option<Ending>, Halt> {
-        let Some(key) = self.mirror().map(|mirror| mirror.origin.key) else { return Ok(None) };
-        let Some(Source { origin, subscription }) = self.sources.get_mut(key) else { return Ok(None) };
-        let Some(progress) = self.progress.get_mut(&key) else { return Ok(None) };
+    ) -> Result<(), Halt> {
+        let Some(key) = self.mirror().map(|mirror| mirror.origin.key) else { return Ok(()) };
+        let Some(Source { origin, subscription }) = self.sources.get_mut(key) else { return Ok(()) };
+        let Some(progress) = self.progress.get_mut(&key) else { return Ok(()) };
         let ending = self.swap.get_or_insert_default().advance(origin, ingest, contents, step, ctx)?;
         if ending == Ending::Stored {
             contents.store_mut().skip_to(progress.seq);
@@ -137,6 +141,6 @@ impl Sourcing {
                 subscription.report_gap(ctx.out);
             }
         }
-        Ok(Some(ending))
+        Ok(())
     }
 }

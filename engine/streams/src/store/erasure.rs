@@ -125,6 +125,13 @@ impl<B: BlockStorage> Store<B> {
         self.remove(seq)
     }
 
+    /// Has the stale records of a block overwritten by the third checkpoint from now. No rewrite drops them before that.
+    pub(super) fn erase_stale_records(&mut self, block: u64) {
+        if let Some(range) = self.stale_records.remove(&block) {
+            self.erasures.add(block, range, self.checkpoints);
+        }
+    }
+
     /// Returns whether a securely deleted message waits to be overwritten, or a [sweep](super::sweep) is unfinished.
     pub fn is_erasing(&self) -> bool {
         !self.erasures.by_block.is_empty() || self.sweep.is_some()

@@ -35,6 +35,17 @@ impl Block {
     }
 }
 
+/// What the swap has found in the first block that is left. Not replicated.
+#[derive(Debug, Default, Clone, Copy)]
+enum Condition {
+    #[default]
+    Unread,
+    /// The swap waits for a repair, because it would end otherwise than on the other replicas.
+    Damaged,
+    /// No replica can read its next copy, so the swap ends before this block.
+    GivenUp,
+}
+
 /// The messages that will replace those of the store.
 #[derive(Debug, Default)]
 pub(crate) struct NextCopy {
@@ -42,6 +53,7 @@ pub(crate) struct NextCopy {
     blocks: VecDeque<Block>,
     /// The chain value of the last block, while that takes records. After a restart it takes none.
     chain: Option<u32>,
+    condition: Condition,
     last_seq: u64,
     /// The size that the API would report for the messages.
     pub(crate) bytes: u64,
@@ -97,7 +109,8 @@ impl CollectedRecords {
 #[derive(Debug)]
 pub(crate) enum Collected {
     Records(CollectedRecords),
-    Damaged,
+    /// The block is damaged, and no replica can do better.
+    GivenUp,
     /// No block is left.
     End,
 }
@@ -226,11 +239,38 @@ impl<B: BlockStorage> Store<B> {
         self.blocks.write(FileName::Block(number), 0, &bytes)
     }
 
+    /// Returns whether the swap has stopped at a damaged block.
+    pub(crate) fn has_damaged_next_copy(&self) -> bool {
+        self.next_copy().is_some_and(|copy| matches!(copy.condition, Condition::Damaged))
+    }
+
+    /// Lets the swap end before the damaged block at which it has stopped.
+    pub(crate) fn give_up_next_copy(&mut self) {
+        if let Some(copy) = &mut self.next_copy {
+            copy.condition = Condition::GivenUp;
+        }
+    }
+
+    fn describe_damaged_block(&self, block: u64) -> String {
+        format!("{} of the mirror's new copy is damaged", self.file_of(block))
+    }
+
+    /// Returns the cause of the stall at a damaged block. No copy of a single message can end that stall.
+    fn halt_at(&self, block: u64, first_seq: u64) -> Halt {
+        Unreadable { seq: first_seq, system_error: Some(self.describe_damaged_block(block)) }.into()
+    }
+
     /// Takes the first block from the next copy. As far as the following appends are its records, they write nothing.
     /// Pass the records to `close_collected` afterwards. After an error, another call continues.
     pub(crate) fn open_collected(&mut self, step: Step) -> Result<Collected, Halt> {
-        let Some(first) = self.next_copy().and_then(|copy| copy.blocks.front()) else { return Ok(Collected::End) };
+        let Some(copy) = self.next_copy() else { return Ok(Collected::End) };
+        let Some(first) = copy.blocks.front() else { return Ok(Collected::End) };
         let block = first.number;
+        match copy.condition {
+            Condition::Unread => {}
+            Condition::Damaged => return Err(self.halt_at(block, first.first_seq)),
+            Condition::GivenUp => return Ok(Collected::GivenUp),
+        }
         let written = first.written() as u64;
         if step != Step::UNLIMITED && written > 0 {
             self.pause_unless(self.prefetch_block((block, written), 0..written, LoadPriority::High))?;
@@ -239,8 +279,12 @@ impl<B: BlockStorage> Store<B> {
         let bytes = read.map_err(|error| Unreadable { seq: first.first_seq, system_error: Some(error.to_string()) })?;
         self.add_work(bytes.len() as u64 / BYTES_PER_UNIT);
         let Some((first_seq, time_ns)) = verify_block(&bytes, block) else {
-            self.report(format!("{} of the mirror's new copy is damaged", self.file_of(block)));
-            return Ok(Collected::Damaged);
+            let halt = self.halt_at(block, first.first_seq);
+            self.report(self.describe_damaged_block(block));
+            if let Some(copy) = &mut self.next_copy {
+                copy.condition = Condition::Damaged;
+            }
+            return Err(halt);
         };
         if let Some(copy) = &mut self.next_copy {
             copy.blocks.pop_front();
@@ -265,6 +309,10 @@ impl<B: BlockStorage> Store<B> {
         let end = u64::from(self.segments[at].end);
         if end < records.written {
             self.stale_records.entry(records.block).or_insert(end..records.written).start = end;
+            // A replay of the swap reads these records, so compression must not cut them off yet.
+            if !self.options.in_memory {
+                self.erase_stale_records(records.block);
+            }
         }
     }
 

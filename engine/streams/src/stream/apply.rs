@@ -271,7 +271,7 @@ impl<B: BlockStorage> Stream<B> {
         }
         if self.store().next_copy().is_some() {
             let ctx = &mut self.env.context(out);
-            self.has_diverged |= !self.sourcing.swap_if_due(&mut self.ingest, &mut self.contents, step, ctx)?;
+            self.sourcing.swap_if_due(&mut self.ingest, &mut self.contents, step, ctx)?;
         }
         Ok(())
     }

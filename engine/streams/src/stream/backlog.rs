@@ -175,6 +175,10 @@ impl<B: BlockStorage> Stream<B> {
             loop {
                 self.contents.store_mut().set_repeats_entry(index <= self.backlog.replayed_until);
                 let Err(halt) = self.apply_or_discard(index, &data, (&mut cursor, step), out) else { break };
+                if self.backlog.passes_unreadable && self.store().has_damaged_next_copy() {
+                    self.store_mut().give_up_next_copy();
+                    continue;
+                }
                 let dispensable = match &halt {
                     Halt::Unreadable(cause) => {
                         self.backlog.dispensable(index, cause.seq, self.contents.store()).map(|loss| (cause.seq, loss))

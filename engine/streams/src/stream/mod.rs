@@ -175,7 +175,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns whether the replica has damage that is not repaired yet. A read error is not damage.
     pub fn is_corrupt(&self) -> bool {
-        self.store().is_damaged() || self.has_diverged
+        self.store().is_damaged() || self.store().has_damaged_next_copy() || self.has_diverged
     }
 
     /// Returns whether an entry was applied without a message that it needed.

@@ -168,8 +168,16 @@ impl<B: BlockStorage> Stream<B> {
         self.resume(out);
     }
 
-    /// Returns true once after a replay has gone on despite a mismatch. The log no longer yields the stream's state, so
-    /// the caller must write two checkpoints.
+    /// Continues a swap that has stopped at a damaged block, because no replica has an intact next copy.
+    pub(crate) fn give_up_next_copy(&mut self, out: &mut Effects) {
+        self.store_mut().report("no replica can read the mirror's new copy, so it is fetched again".into());
+        self.store_mut().give_up_next_copy();
+        self.replay.has_gone_on = true;
+        self.resume(out);
+    }
+
+    /// Returns true once after a replay has gone on despite a mismatch, or a swap despite damage. The log no longer yields
+    /// the stream's state, so the caller must write two checkpoints.
     pub fn take_accepted_mismatch(&mut self) -> bool {
         std::mem::take(&mut self.replay.has_gone_on)
     }

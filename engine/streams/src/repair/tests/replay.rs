@@ -4,7 +4,7 @@ use super::*;
 
 impl Group {
     /// Kills a replica and replays its log, except for the entry at `missing`.
-    fn crash(&mut self, at: usize, missing: Option<u64>) {
+    pub(super) fn crash(&mut self, at: usize, missing: Option<u64>) {
         let node = &mut self.nodes[at];
         let (mut stream, report) = Stream::open(setup(), self.config.clone(), node.disk.clone()).unwrap();
         stream.begin_replay(self.log.len() as u64);
@@ -24,7 +24,7 @@ impl Group {
         seqs.map(text).map(Option::unwrap_or_default).collect()
     }
 
-    fn has_found(&self, text: &str) -> bool {
+    pub(super) fn has_found(&self, text: &str) -> bool {
         self.reports.iter().any(|report| matches!(report, Action::Found(finding) if finding.contains(text)))
     }
 
