@@ -379,6 +379,7 @@ impl Clients {
             3 => json!({"message": {"last_by_subj": draw_subject(rng)}}),
             4 => json!({"consumer": {"name": name}}),
             5 => json!({"consumers": {}}),
+            6 if seq.is_multiple_of(2) => json!({"last_consumer_deletion": {}}),
             6 => json!({"consumer_definitions": {"after": "", "limit": 2}}),
             7 if seq.is_multiple_of(2) => json!({"consumer_states": {}}),
             7 => {

@@ -80,6 +80,7 @@ impl Feed {
             "link": source.key, "key": source.key, "deliver": self.deliver, "identity": identity,
             "label": source.config["name"], "after_seq": self.seq, "takes_acks": self.identity % 2 == 1,
             "rebuilds": source.rebuilds, "is_behind_mirror": rng.percent(20),
+            "payload_bytes_max": (1 + self.seq % 2) << 20,
         }})
     }
 
