@@ -14,7 +14,7 @@ use serde_json::{json, Value};
 const SEEDS: u64 = 48;
 const STEPS: usize = 300;
 /// Seeds that have found faults. A change of the generator gives them other runs, so a fault also needs a test of its own.
-const PINNED: [u64; 8] = [55, 148, 255, 1003, 1876, 2219, 2389, 1_001_733];
+const PINNED: [u64; 10] = [55, 115, 148, 234, 255, 1003, 1876, 2219, 2389, 1_001_733];
 const STREAM_CONFIG: &str = "command.update.config";
 const CONSUMER_CONFIG: &str = "command.create_consumer.config";
 

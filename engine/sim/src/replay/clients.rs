@@ -67,6 +67,8 @@ pub struct Clients {
     feeds: BTreeMap<u64, Feed>,
     /// The mirror or the sources after the last committed entry.
     sources: Vec<SourceView>,
+    /// The mirror had a next copy after the last entry.
+    has_next_copy: bool,
     /// The stream's last capture, from which a later restore takes the history and the supplements.
     backup: Value,
 }
@@ -97,6 +99,7 @@ impl Clients {
             watch: 0,
             feeds: BTreeMap::new(),
             sources: Vec::new(),
+            has_next_copy: false,
             backup: Value::Null,
         }
     }
@@ -215,12 +218,17 @@ impl Clients {
     /// Notes what the entry that `reference` has just applied has done to the mirror or the sources.
     pub fn on_committed(&mut self, reference: &mut Reference) {
         let Ok(QueryReply::Sources(sources)) = reference.query(Query::Sources { like: None }, 0) else { return };
+        let has_next_copy = reference.store().has_next_copy();
+        let has_swapped = self.has_next_copy && !has_next_copy;
+        self.has_next_copy = has_next_copy;
         for (old, new) in self.sources.iter().zip(&sources).filter(|(old, new)| old.key == new.key) {
             self.outcome.adoptions += usize::from(new.has_history && !old.has_history);
             let [old_count, new_count] = [old, new].map(|source| source.removals.parse::<u64>().ok());
             self.outcome.followed_reports += usize::from(old_count.is_some() && new_count > old_count);
-            if new.rebuilds > old.rebuilds {
-                self.outcome.rebuilds += 1;
+            let has_begun_rebuild = new.rebuilds > old.rebuilds;
+            self.outcome.rebuilds += usize::from(has_begun_rebuild);
+            // Until the swap, a delete removes a message of the old copy.
+            if has_begun_rebuild || has_swapped {
                 self.acknowledged.on_rebuilt();
                 // A delete that is under way may now meet another message than the one that it was drawn for.
                 self.deletes.clear();

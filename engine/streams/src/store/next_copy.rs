@@ -135,6 +135,11 @@ impl<B: BlockStorage> Store<B> {
         self.next_copy.as_deref()
     }
 
+    /// Returns whether the store belongs to a mirror that still has its old copy, and collects the next one.
+    pub fn has_next_copy(&self) -> bool {
+        self.next_copy.is_some()
+    }
+
     /// Returns the size that the API would report for the messages of the next copy.
     #[inline]
     pub(crate) fn next_copy_bytes(&self) -> u64 {
