@@ -42,6 +42,8 @@ class ServerInfo(msgspec.Struct, frozen=True):
     """The fields of INFO that the tools use."""
 
     server_id: str = ""
+    go: str = ""
+    """natsfleet puts its own name and version here."""
     client_id: int = 0
     auth_required: bool = False
     max_payload: int = 1 << 20

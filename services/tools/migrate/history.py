@@ -5,11 +5,14 @@ That is its history, which its mirrors and sources need, the due times of schedu
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final
+
+import anyio
 
 from natsfleet.shared.backup.archive import END, encode_entry
 from natsfleet.shared.backup.letters import split_supplements
@@ -19,6 +22,7 @@ from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
 from natsfleet.shared.engine.native import SequenceSet
 from natsfleet.shared.net.jetstream import StreamState
+from natsfleet.shared.telemetry.release import PRODUCT
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.tools.command import progress
 from natsfleet.tools.migrate.replica import RANGES_PER_BATCH
@@ -26,6 +30,7 @@ from natsfleet.tools.staging import load, load_messages
 from natsfleet.tools.stream_reader import Head, StreamReader
 
 PROBE_TIMEOUT_S: Final = 2.0
+"""How long a probe through a nats-server waits. That server never answers one, but may pass it on to natsfleet."""
 
 
 class _NoCaptureError(Exception):
@@ -36,8 +41,10 @@ async def can_export(source: JetStream) -> bool:
     """Probe for `STREAM.EXPORT` with a nonexistent stream. nats-server does not have it."""
     if not source.has_archives:
         return False
+    is_natsfleet = source.client.info.go.startswith(PRODUCT)
     try:
-        await source.request(f"{source.prefix}STREAM.EXPORT.{secrets.token_hex(11)}", b"", timeout_s=PROBE_TIMEOUT_S)
+        with anyio.move_on_after(math.inf if is_natsfleet else PROBE_TIMEOUT_S):
+            await source.request(f"{source.prefix}STREAM.EXPORT.{secrets.token_hex(11)}", b"")
     except ApiError as error:
         return error.err_code == ErrorCode.STREAM_NOT_FOUND
     return False
