@@ -45,6 +45,8 @@ async def far_streams(fleet, link):
         fleet.start(leaf, configs[leaf] + f"leafnodes {{ remotes: [{remote}] }}")
     async with jetstream_client(fleet["near"], "admin") as near, jetstream_client(fleet["far"], "admin") as far:
         await eventually(far.is_available, within_s=20)
+        # Each direction of a gateway has a connection of its own, and a reply is lost until the one back exists.
+        await wait_for_delivery(far.client, near.client, "the.way.back")
         yield near, far
 
 
