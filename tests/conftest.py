@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -89,6 +90,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Add the markers before pytest applies `-m`, and draw the share from the tests that it leaves."""
     add_markers(items)
     keep_server_kind(config, items)
+    keep_router_count(config, items)
     result = yield
     keep_share(config, items)
     return result
@@ -117,6 +119,14 @@ def keep_server_kind(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.hook.pytest_deselected(items=deselected)
     deselected_set = set(deselected)
     items[:] = [item for item in items if item not in deselected_set]
+
+
+def keep_router_count(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Deselect the tests that need one router, if `ROUTERS` asks for more."""
+    if os.environ.get("ROUTERS", "") in ("", "1"):
+        return
+    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("one_router")])
+    items[:] = [item for item in items if not item.get_closest_marker("one_router")]
 
 
 def get_server_kind(item: pytest.Item) -> ServerKind | None:

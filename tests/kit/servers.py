@@ -74,6 +74,17 @@ def server_environment() -> dict[str, str]:
     return build_environment() | {"PYTHONPATH": str(REPOSITORY)}
 
 
+def format_fleet_overrides(config: str) -> str:
+    """Return the options that `STREAM_WORKERS` and `ROUTERS` add to a configuration that does not set them itself."""
+    lines = ""
+    if (workers := os.environ.get("STREAM_WORKERS")) and "stream_workers" not in config:
+        lines += f"\nfleet {{ stream_workers: {workers} }}\n"
+    # A node with gateways has one router.
+    if (routers := os.environ.get("ROUTERS")) and "routers" not in config and "gateway" not in config:
+        lines += f"\nfleet {{ routers: {routers} }}\n"
+    return lines
+
+
 class Server(ServerProcess):
     """A server process with its ports and log. Methods block; async tests use `running_server`."""
 
@@ -128,12 +139,8 @@ class Server(ServerProcess):
 
     def write_config(self, config: str) -> None:
         """Replace the configuration file, for example before a reload. `$FOLDER` expands to the server's directory."""
-        if (
-            self.kind is ServerKind.NATSFLEET
-            and (workers := os.environ.get("STREAM_WORKERS"))
-            and "stream_workers" not in config
-        ):
-            config += f"\nfleet {{ stream_workers: {workers} }}\n"
+        if self.kind is ServerKind.NATSFLEET:
+            config += format_fleet_overrides(config)
         self.config_path.write_text(self.fixed_lines + config.replace("$FOLDER", str(self.folder)))
 
     @property

@@ -21,6 +21,7 @@ from tests.simulator.plans import draw_script
 from tests.simulator.runs import Result, run_script
 from tests.simulator.scripts import Script, parse_script
 from tests.simulator.shrinking import shrink
+from tests.simulator.streams import Setting
 from tests.simulator.waivers import WAIVED
 from tests.simulator.workload import LEFT_OUT
 
@@ -62,6 +63,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--sites", action="store_true", help="draw scripts in which the nodes are the hub of edge sites"
     )
+    parser.add_argument(
+        "--routers", type=int, choices=(1, 2), help="the routers of each node, which a seed otherwise draws"
+    )
     parser.add_argument("--jobs", type=count_from(1), default=1, help="the number of runs at the same time")
     parser.add_argument("--log", action="store_true", help="print the log of all nodes for each run")
     parser.add_argument("--shrink", action="store_true", help="remove the steps that a failure does not need")
@@ -70,6 +74,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("a script has its own seed, so it takes no --seed, --count or --seconds")
     if arguments.scripts and arguments.sites:
         parser.error("a script names its own sites, so it takes no --sites")
+    if arguments.scripts and arguments.routers:
+        parser.error("a script has its own settings, so it takes no --routers")
     try:
         arguments.scripts = {path: read_script(path) for path in arguments.scripts}
     except ValueError as error:
@@ -121,6 +127,7 @@ def report(result: Result, *, path: str, with_log: bool, is_shrunk: bool) -> Non
     print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}{waived}, log {digest}", flush=True)
     if result.failures:
         drawn = f"--sites --seed {script.seed}" if script.sites else f"--seed {script.seed}"
+        drawn += f" --routers {2 if Setting.TWO_ROUTERS in script.settings else 1}"
         command = f"{COMMAND} {path or drawn}"
         advice = f"Repeat it with its log: {command} --log\nShorten it: {command} --shrink"
         if is_shrunk:
@@ -137,7 +144,7 @@ def main() -> int:
     load_machines()
     preload()
     seeds = itertools.count(1 if arguments.seed is None else arguments.seed)
-    draw = functools.partial(draw_script, has_sites=arguments.sites)
+    draw = functools.partial(draw_script, has_sites=arguments.sites, routers=arguments.routers)
     drawn = map(draw, itertools.islice(seeds, None if arguments.seconds else arguments.count or 1))
     until_s, passed, failed = time.monotonic() + (arguments.seconds or float("inf")), 0, 0
     paths = iter(arguments.scripts)

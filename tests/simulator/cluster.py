@@ -61,6 +61,7 @@ class Cluster:
         tags = ", ".join(name if name == node.name else f"not-{name}" for name in self.servers)
         interval = choose(Setting.NODE_INTERVAL, f'sync_interval: "{SYNC_INTERVAL_S}s"')
         pool = choose(Setting.ONE_ROUTE, "pool_size: 1")
+        routers = choose(Setting.TWO_ROUTERS, "routers: 2")
         mqtt = choose(Setting.MQTT, f'mqtt {{ listen: "{node.host}:{MQTT_PORT}" }}')
         domain, hub = "", ""
         if self.hub.sites:
@@ -69,7 +70,7 @@ class Cluster:
             {mqtt}server_tags: [{tags}]
             jetstream {{ {domain}{self._keys.get(node.name, "")}{interval}store_dir: "{node.directory}" }}
             cluster {{ {FAST_PING_CONFIG}{pool}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
-            fleet {{ stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}
+            fleet {{ {routers}stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}
             accounts {{
                 {ACCOUNT} {{ jetstream: enabled, users: [{{user: app, password: app}}] }}
                 {TENANT_ACCOUNT} {{

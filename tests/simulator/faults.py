@@ -20,7 +20,7 @@ from tests.simulator.cluster import Cluster
 from tests.simulator.damage import damage_file
 from tests.simulator.machines import MACHINES
 from tests.simulator.marks import LeftOutError, action
-from tests.simulator.nodes import ROLE_NAMES, Node
+from tests.simulator.nodes import SECOND_ROUTER_ROLE, Node
 from tests.simulator.processes import DISK_LATENCY_NS
 from tests.simulator.tools import build_settings, run_tool
 from tests.simulator.waivers import Waivers
@@ -52,6 +52,11 @@ class Faults:
         await self._kill_role(node, ROUTER_ROLE, seconds)
 
     @action
+    async def kill_second_router(self, node: Server, seconds: float) -> None:
+        _require_second_router(node)
+        await self._kill_role(node, SECOND_ROUTER_ROLE, seconds)
+
+    @action
     async def kill_jetstream(self, node: Server, seconds: float) -> None:
         await self._kill_role(node, JETSTREAM_ROLE, seconds)
 
@@ -78,11 +83,16 @@ class Faults:
 
     @action
     async def pause(self, node: Server, seconds: float) -> None:
-        await self._pause(node, ROLE_NAMES, FaultKind.PAUSE, seconds)
+        await self._pause(node, tuple(node.specs), FaultKind.PAUSE, seconds)
 
     @action
     async def pause_router(self, node: Server, seconds: float) -> None:
         await self._pause(node, (ROUTER_ROLE,), FaultKind.PAUSE_ROUTER, seconds)
+
+    @action
+    async def pause_second_router(self, node: Server, seconds: float) -> None:
+        _require_second_router(node)
+        await self._pause(node, (SECOND_ROUTER_ROLE,), FaultKind.PAUSE_ROUTER, seconds)
 
     @action
     async def pause_jetstream(self, node: Server, seconds: float) -> None:
@@ -256,6 +266,11 @@ class Faults:
         self._history.faults.append(fault := Fault(kind, node.name, self._recorder.now()))
         yield
         fault.ended_at = self._recorder.now()
+
+
+def _require_second_router(node: Node) -> None:
+    if SECOND_ROUTER_ROLE not in node.specs:
+        raise LeftOutError(f"{node.name} has one router")
 
 
 async def last(seconds: float) -> None:

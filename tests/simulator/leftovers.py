@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 
-from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from natsfleet.shared.process.role_plan import JETSTREAM_ROLE
 from tests.simulator.cluster import Cluster
 from tests.simulator.machines import MACHINES
 
@@ -22,7 +22,7 @@ def count_tasks(cluster: Cluster) -> Counter[str]:
 def find_held_messages(cluster: Cluster) -> str:
     """This also checks the invariants of each routing core."""
     for node in cluster.servers.values():
-        for name in (ROUTER_ROLE, JETSTREAM_ROLE):
+        for name in node.specs:
             if problem := MACHINES.check_routing(node.roles[name].engine):
                 return f"in the {name} of {node.name}, {problem}"
     return ""

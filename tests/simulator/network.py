@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import itertools
 import os
+import random
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -26,11 +27,19 @@ FIRST_DIALER_PORT = 30_000
 
 @dataclass(eq=False)
 class Host:
-    """A machine on the network. `listeners` has the Unix socket behind each of its TCP ports."""
+    """A machine on the network. `listeners` has the Unix sockets behind each of its TCP ports, one for each router."""
 
     ip: str
     machine: int
-    listeners: dict[int, socket.socket] = field(default_factory=dict)
+    listeners: dict[int, list[socket.socket]] = field(default_factory=dict)
+
+    def choose_listener(self, port: int) -> socket.socket:
+        """Like the kernel, draw one of the sockets that share a port and listen."""
+        bound = self.listeners[port]
+        listening = [each for each in bound if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)]
+        if len(listening) > 1:
+            return random.choice(listening)
+        return listening[0] if listening else bound[0]
 
 
 class Network:
@@ -49,12 +58,13 @@ class Network:
 
     def bind(self, host: Host, port: int) -> socket.socket:
         """Return a socket that refuses connections until it listens."""
-        host.listeners[port] = self._open_socket(host.ip)
-        return host.listeners[port]
+        bound = self._open_socket(host.ip)
+        host.listeners.setdefault(port, []).append(bound)
+        return bound
 
     def close_listeners(self, host: Host) -> None:
         """Close them as the kernel does for a process that has ended, whose descriptors the simulator leaves open."""
-        for listener in host.listeners.values():
+        for listener in itertools.chain.from_iterable(host.listeners.values()):
             with listener, suppress(OSError):
                 while True:
                     listener.accept()[0].close()
@@ -86,7 +96,7 @@ class Network:
         if port not in target.listeners:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         dialed = self._open_socket(source.ip if source else "127.0.0.1")
-        dialed.connect(target.listeners[port].getsockname())
+        dialed.connect(target.choose_listener(port).getsockname())
         if source is not None:
             far, (dialed, near) = dialed, socket.socketpair()
             near.bind(far.getsockname() + b"-near")  # The network finds a machine's socket by the name of its peer.

@@ -1,4 +1,4 @@
-"""A simulated node: the real router and the real JetStream role, which this module starts in the supervisor's place."""
+"""A simulated node: the real routers and the real JetStream role, which this module starts in the supervisor's place."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from natsfleet.jetstream_node.main_loop import JetStreamService
 from natsfleet.jetstream_node.resources import open_resources
@@ -36,8 +37,10 @@ from natsfleet.shared.process.role_plan import (
     ROUTER_ROLE,
     RolePlan,
 )
-from natsfleet.shared.role_link.fd_passing import RENDEZVOUS, make_rendezvous
-from natsfleet.supervisor.node.roles import ROLES
+from natsfleet.shared.role_link.fd_passing import make_rendezvous
+from natsfleet.supervisor.node import state
+from natsfleet.supervisor.node.plan import plan_node
+from natsfleet.supervisor.node.roles import ROLES, RoleSpec
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
 from tests.simulator.marks import Failure
@@ -49,8 +52,8 @@ ROUTE_PORT = 6222
 MQTT_PORT = 1883
 LEAF_PORT = 7422
 MEMORY_BYTES = 4 << 30
-ROLE_NAMES = (ROUTER_ROLE, JETSTREAM_ROLE)
-_STOP_GRACE_NS = {role.name: role.stop_grace_ns for role in ROLES}
+SECOND_ROUTER_ROLE = f"{ROUTER_ROLE}-2"
+_SIMULATED_ROLES = tuple(role for role in ROLES if role.name in (ROUTER_ROLE, JETSTREAM_ROLE))
 
 
 class Surroundings(NamedTuple):
@@ -96,6 +99,8 @@ class Node:
         self.interface = self._network.add_host(self.machine)
         self.host = self.interface.ip
         self.options: Options | None = None
+        self.specs: dict[str, RoleSpec] = {}
+        """The roles of the latest start."""
         self.roles: dict[str, Role] = {}
         """The roles that are running."""
         self.jetstream: Core | None = None
@@ -110,12 +115,19 @@ class Node:
         return self._identity.server_id
 
     @property
+    def router_names(self) -> list[str]:
+        return [name for name, spec in self.specs.items() if spec.number]
+
+    @property
     def is_ready(self) -> bool:
-        return ROUTER_ROLE in self.roles and self.roles[ROUTER_ROLE].is_ready
+        return self._are_ready(self.router_names)
 
     @property
     def has_started(self) -> bool:
-        return all(name in self.roles and self.roles[name].is_ready for name in ROLE_NAMES)
+        return self._are_ready(list(self.specs))
+
+    def _are_ready(self, names: list[str]) -> bool:
+        return bool(names) and all(name in self.roles and self.roles[name].is_ready for name in names)
 
     def log_text(self) -> str:
         """Return what the roles have logged since the node has started."""
@@ -136,36 +148,49 @@ class Node:
         self.options = load_options(flags=flags, environ={}, read_file=read_file).options
 
     def start(self) -> None:
-        self._identity, self._started_ns = make_identity(server_name=self.name), time.time_ns()
-        self._rendezvous = dict(zip(ROLE_NAMES, make_rendezvous(), strict=True))
+        self._identity = make_identity(server_name=self.name)
+        plan = plan_node(self.options, roles=_SIMULATED_ROLES)
+        self.specs = {spec.name: spec for spec in plan.roles}
+        # The supervisor's own code decides which role gets which end of a rendezvous.
+        self._state = state.Node(
+            plan=plan,
+            listeners={},
+            extra_router_listeners={},
+            rendezvous={spec.number: state.Rendezvous(*make_rendezvous()) for spec in plan.roles if spec.number},
+            is_separate=False,
+            program="natsfleet",
+            argv=(),
+            pid=os.getpid(),
+            started_ns=time.time_ns(),
+            commit="",
+        )
         self._incarnations.clear()
         self._lines.clear()
         self._is_stopping, self.has_lost_power = False, trio.Event()
         self._ports = _list_ports(self.options)
+        self._listeners = {spec.name: self._bind_listeners(spec) for spec in plan.roles}
+        for name in self.specs:
+            self.start_role(name)
+
+    def _bind_listeners(self, spec: RoleSpec) -> dict[str, socket.socket]:
+        listeners = {}
         for listener, port in self._ports.items():
-            bound = self._network.bind(self.interface, port)
+            if listener not in spec.listeners:
+                continue
+            listeners[listener] = self._network.bind(self.interface, port)
             # The router of a cluster opens the clients' ports itself, once it is ready.
             if listener not in (NATS_LISTENER, MQTT_LISTENER) or CLUSTER_LISTENER not in self._ports:
-                bound.listen()
-        for name in ROLE_NAMES:
-            self.start_role(name)
+                listeners[listener].listen()
+        return listeners
 
     def start_role(self, name: str) -> None:
         ours, theirs = socket.socketpair()
-        sockets = {RENDEZVOUS: os.dup(self._rendezvous[name])}
-        if name == ROUTER_ROLE:
-            sockets |= {key: self.interface.listeners[port].dup().detach() for key, port in self._ports.items()}
-        plan = RolePlan(
-            role=name,
-            options=self.options,
-            identity=self._identity,
-            sockets=sockets,
-            ports=self._ports,
-            control=theirs.detach(),
-            node_pid=os.getpid(),
-            started_ns=self._started_ns,
-            incarnation=self._incarnations[name],
+        plan = self._state.build_role_plan(
+            self.specs[name], options=self.options, identity=self._identity, incarnation=self._incarnations[name]
         )
+        sockets = {key: os.dup(fd) for key, fd in plan.sockets.items()}
+        sockets |= {key: listener.dup().detach() for key, listener in self._listeners[name].items()}
+        plan = replace(plan, sockets=sockets, ports=self._ports, control=theirs.detach())
         self._incarnations[name] += 1
         self.roles[name] = role = Role(Process(self.machine, self._scheduler), ControlChannel(ours.detach()))
         self._scheduler.spawn(self._nursery, role.process, lambda: self._run_role(plan, role))
@@ -175,7 +200,7 @@ class Node:
         """Do what the role's `app.run` does before it starts trio."""
         channel = ControlChannel(plan.control)
         log = create_logger(plan, channel)
-        if plan.role == ROUTER_ROLE:
+        if plan.role in self.router_names:
             core = build_core(plan, log, entropy=os.urandom(ENTROPY_BYTES))
             role.engine = core.engine
             await serve(plan, channel, core)
@@ -210,8 +235,8 @@ class Node:
                         case control.Ready():
                             role.is_ready = True
                             self._log.write(actor, "is ready")
-                            if name == JETSTREAM_ROLE and ROUTER_ROLE in self.roles:
-                                self.roles[ROUTER_ROLE].channel.send(control.StreamsReady())
+                            if name == JETSTREAM_ROLE:
+                                self._send(self.router_names, control.StreamsReady())
                         case control.Finished():
                             role.has_finished.set()
                         case control.Failed(text=text):
@@ -241,21 +266,29 @@ class Node:
     async def stop(self) -> bool:
         """Stop the roles in the supervisor's order. Return false if one has outlasted its grace period and was killed."""
         self._is_stopping = is_clean = True
-        await self._command(ROUTER_ROLE, control.PrepareStop(timeout_ns=10**9), 1, lambda role: role.has_finished)
-        for name in reversed(ROLE_NAMES):
-            grace_ns = _STOP_GRACE_NS[name]
-            await self._command(name, control.Stop(grace_ns=grace_ns), grace_ns / 1e9, lambda role: role.has_ended)
-            if name in self.roles:
-                self._log.write(self.name, f"the {name} has outlasted its grace period")
-                self.kill_role(name)
-                is_clean = False
+        await self._command(self.router_names, control.PrepareStop(timeout_ns=10**9), 1, lambda role: role.has_finished)
+        for stage in ([JETSTREAM_ROLE], self.router_names):
+            grace_ns = self.specs[stage[0]].stop_grace_ns
+            await self._command(stage, control.Stop(grace_ns=grace_ns), grace_ns / 1e9, lambda role: role.has_ended)
+            for name in stage:
+                if name in self.roles:
+                    self._log.write(self.name, f"the {name} has outlasted its grace period")
+                    self.kill_role(name)
+                    is_clean = False
         self.kill()
         return is_clean
 
     async def _command(
-        self, name: str, command: control.ToRole, timeout_s: float, get_event: Callable[[Role], trio.Event]
+        self, names: list[str], command: control.ToRole, timeout_s: float, get_event: Callable[[Role], trio.Event]
     ) -> None:
-        if role := self.roles.get(name):
-            role.channel.send(command)
-            with trio.move_on_after(timeout_s):
+        roles = self._send(names, command)
+        with trio.move_on_after(timeout_s):
+            for role in roles:
                 await get_event(role).wait()
+
+    def _send(self, names: list[str], command: control.ToRole) -> list[Role]:
+        """Send a command to those of the roles that are running, and return them."""
+        roles = [self.roles[name] for name in names if name in self.roles]
+        for role in roles:
+            role.channel.send(command)
+        return roles

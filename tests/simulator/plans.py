@@ -50,11 +50,28 @@ _COSTLY = ("use-api", "publish-large", "admin-remove", "admin-remove-dead")
 _SLOW_FAULTS = ("slow-link", "fill-copy")
 """These outlast the time by which the hub's figure for a backlog may be late."""
 _BACKLOG_ROUND_ODDS = 0.25
+_TWO_ROUTERS_ODDS = 0.25
+_OF_SECOND_ROUTER = {"kill-router": "kill-second-router", "pause-router": "pause-second-router"}
 
 
-def draw_script(seed: int, *, has_sites: bool = False) -> Script:
+def draw_script(seed: int, *, has_sites: bool = False, routers: int | None = None) -> Script:
+    """Without `routers`, the seed draws their number. The rest of its script is the same for either number."""
+    script = _draw_script_for_one_router(seed, has_sites=has_sites)
+    rng = random.Random(f"routers {seed}")
+    drawn = 2 if rng.random() < _TWO_ROUTERS_ODDS else 1
+    if (routers or drawn) == 1:
+        return script
+    steps = list(script.steps)
+    for at, step in enumerate(steps):
+        if step.action in _OF_SECOND_ROUTER and rng.random() < 0.5:
+            steps[at] = replace(step, action=_OF_SECOND_ROUTER[step.action])
+    return replace(script, settings=(*script.settings, Setting.TWO_ROUTERS), steps=tuple(steps))
+
+
+def _draw_script_for_one_router(seed: int, *, has_sites: bool) -> Script:
     rng = random.Random(seed)
-    settings = tuple(each for each in Setting if rng.random() < _SETTING_ODDS.get(each, _OTHER_SETTING_ODDS))
+    choices = [each for each in Setting if each != Setting.TWO_ROUTERS]
+    settings = tuple(each for each in choices if rng.random() < _SETTING_ODDS.get(each, _OTHER_SETTING_ODDS))
     nodes, streams = rng.choice((3, 3, 3, 4, 5)), _draw_streams(rng)
     if LEDGER not in streams:
         settings = tuple(each for each in settings if each != Setting.MQTT)
@@ -150,6 +167,8 @@ class _Planner:
     def _is_possible(self, action: str) -> bool:
         if action == "purge-account":
             return not self._script.sites and all(stream in STREAMS for stream in self._script.streams)
+        if action in _OF_SECOND_ROUTER.values():  # `draw_script` puts these in the place of others.
+            return False
         if action == "idle":  # The faults of an ordinary round need unsent events.
             return False
         if ACTIONS[action].owner in OWNERS_WITH_SITES:

@@ -54,9 +54,17 @@ class Setting(Enum):
     """The meta group keeps a short log, so a node that returns needs a snapshot."""
     MQTT = "mqtt"
     """Each node has an MQTT device, which publishes into the ledger."""
+    TWO_ROUTERS = "two-routers"
+    """Each node has two routers, and each connection of a client goes to either."""
 
 
-HUB_SETTINGS = (Setting.ENCRYPTION, Setting.TWO_WORKERS, Setting.ONE_ROUTE, Setting.FREQUENT_CHECKPOINTS)
+HUB_SETTINGS = (
+    Setting.ENCRYPTION,
+    Setting.TWO_WORKERS,
+    Setting.ONE_ROUTE,
+    Setting.FREQUENT_CHECKPOINTS,
+    Setting.TWO_ROUTERS,
+)
 """These suit a script with sites."""
 
 

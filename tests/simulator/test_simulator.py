@@ -53,6 +53,14 @@ def test_script_with_sites_repeats_its_log(tmp_path):
     assert simulate(tmp_path / "script", "--log") == first
 
 
+def test_number_of_routers_changes_no_other_part_of_a_script():
+    for seed in range(100):
+        one, two = (str(draw_script(seed, routers=routers)) for routers in (1, 2))
+        assert str(draw_script(seed)) in (one, two)
+        assert "two-routers" in two
+        assert re.sub(r"\nsettings two-routers| two-routers|-second", "", two) == one
+
+
 def test_drawn_scripts_use_every_action_and_survive_printing():
     scripts = [draw_script(seed, has_sites=seed % 5 == 0) for seed in range(1000)]
     assert {step.action for script in scripts for step in script.steps} == {*ACTIONS, CHECK}

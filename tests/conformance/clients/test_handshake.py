@@ -58,6 +58,7 @@ async def test_default_info_omits_optional_fields(open_server: Server, dial: Dia
     assert absent.isdisjoint(c.info), c.info
 
 
+@pytest.mark.one_router
 async def test_client_ids_increase(open_server: Server, dial: Dial) -> None:
     first, second = await dial(open_server), await dial(open_server)
     assert second.info["client_id"] > first.info["client_id"]
