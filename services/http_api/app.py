@@ -8,7 +8,6 @@ import socket
 from functools import partial
 from typing import Final
 
-import uvicorn
 import uvloop
 
 from natsfleet.http_api.access.gate import Gate
@@ -16,7 +15,7 @@ from natsfleet.http_api.site import Site
 from natsfleet.http_api.web.connection import ApiConnection
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.net.https import ServerContexts
-from natsfleet.shared.net.web_server import LISTEN_BACKLOG, WebServer
+from natsfleet.shared.net.web_server import WebServer, configure_uvicorn
 from natsfleet.shared.process.asyncio_control import serve_control
 from natsfleet.shared.process.control import ControlChannel, Failed, Ready, create_logger
 from natsfleet.shared.process.role_plan import HTTP_API_LISTENER, RolePlan
@@ -54,27 +53,11 @@ def _build_contexts(options: Options) -> ServerContexts | None:
     return None if tls is None else ServerContexts(tls, verify=tls.verify)
 
 
-def _configure(site: Site) -> uvicorn.Config:
-    config = uvicorn.Config(
-        site,
-        interface="asgi3",
-        http=ApiConnection,
-        ws="none",
-        lifespan="off",
-        log_config=None,
-        access_log=False,
-        server_header=False,
-        proxy_headers=False,
-        backlog=LISTEN_BACKLOG,
-    )
-    config.load()
-    return config
-
-
 async def _serve(plan: RolePlan, channel: ControlChannel, log: Logger, tls: ServerContexts | None) -> None:
     gate = Gate(plan.options, LinkDialer(plan, log), log)
     site = Site(gate, on_internal_error=partial(report_internal_error, log, "an HTTP API request"))
-    server = WebServer(_configure(site), tls=tls, on_start=lambda: channel.send(Ready()))
+    config = configure_uvicorn(site, protocol=ApiConnection)
+    server = WebServer(config, tls=tls, on_start=lambda: channel.send(Ready()))
     current = plan.options
 
     def reload(options: Options) -> None:

@@ -89,9 +89,19 @@ def build_uvicorn_config(
         except Exception as error:  # Starlette has already responded with status 500.
             on_internal_error(error)
 
+    config = configure_uvicorn(serve_request, protocol=HttpConnection)
+    config.limit_concurrency = CONCURRENCY_MAX
+    config.timeout_keep_alive = KEEP_ALIVE_TIMEOUT_S
+    config.timeout_graceful_shutdown = SHUTDOWN_TIMEOUT_S
+    return config
+
+
+def configure_uvicorn(app: ASGIApp, *, protocol: type[asyncio.Protocol]) -> uvicorn.Config:
+    """Return the settings that all roles share. `protocol` serves one connection."""
     config = uvicorn.Config(
-        serve_request,
-        http=HttpConnection,
+        app,
+        interface="asgi3",
+        http=protocol,
         ws="none",
         loop="asyncio",
         lifespan="off",
@@ -100,9 +110,6 @@ def build_uvicorn_config(
         server_header=False,
         proxy_headers=False,
         backlog=LISTEN_BACKLOG,
-        limit_concurrency=CONCURRENCY_MAX,
-        timeout_keep_alive=KEEP_ALIVE_TIMEOUT_S,
-        timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_S,
     )
     config.load()
     return config
