@@ -5,6 +5,7 @@ import re
 
 import trio
 
+from tests.cluster.leafnodes.test_hub_cluster import start_cluster
 from tests.faults.lengths import cycles
 from tests.kit.clusters import connected_client, wait_for_delivery
 from tests.kit.eventually import eventually, pace
@@ -99,4 +100,35 @@ async def test_step_down_at_a_leafnode_waits_until_the_hub_has_what_was_republis
             await js.send("S.second", PAYLOAD)
             await pace(0.1, why="the next leader would republish it")
             proxy.crawl(lambda _: False)
+            assert [(await subscriber.expect_message()).subject for _ in range(2)] == ["out.first", "out.second"]
+
+
+async def test_step_down_at_a_hub_keeps_the_order_in_a_cluster_of_leafnodes(tmp_path, fleet):
+    """The quick connection to `b` is no short cut to the subscriber at `a`, although `b` gets the messages too."""
+    async with (
+        jetstream_cluster(tmp_path / "hub", more='leafnodes { listen: "127.0.0.1:-1", no_advertise: true }') as hub,
+        hub.client("n3") as js,
+        fault_proxy_to(leaf_port(hub.servers["n1"])) as slow,
+    ):
+        await js.create_stream_when_ready("S", num_replicas=3, republish={"src": "S.>", "dest": "out.>"})
+        await hub.transfer_leadership("S", to="n1", via="n3")
+        await hub.wait_caught_up("S", via="n3")
+        slow.record()
+        link = 'leafnodes {{ remotes: [{{ url: "nats://127.0.0.1:{}", compression: off }}] }}'
+        start_cluster(fleet, "site", {"a": link.format(slow.port), "b": link.format(leaf_port(hub.servers["n2"]))})
+        async with connected_client(fleet["a"]) as subscriber, connected_client(fleet["b"]) as neighbour:
+            await neighbour.subscribe("out.>", sid="out")
+            await subscriber.subscribe("out.>", sid="out")
+            for name, server in {"b": fleet["b"], **hub.servers}.items():
+                async with connected_client(server) as sender:
+                    await wait_for_delivery(sender, subscriber, f"linked.{name}")
+                    await wait_for_delivery(sender, neighbour, f"near.{name}")
+
+            slow.crawl(lambda _: True)
+            await js.publish("S.first", PAYLOAD)
+            await js.send("$JS.API.STREAM.LEADER.STEPDOWN.S", b'{"placement": {"preferred": "n2"}}')
+            await pace(0.1, why="the next message is for the next leader")
+            await js.send("S.second", PAYLOAD)
+            await pace(0.1, why="the next leader would republish it")
+            slow.crawl(lambda _: False)
             assert [(await subscriber.expect_message()).subject for _ in range(2)] == ["out.first", "out.second"]

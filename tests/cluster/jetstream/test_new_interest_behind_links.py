@@ -13,7 +13,7 @@ from tests.kit.clusters import connected_client, wait_for_delivery
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import BlockedDirection, fault_proxy_to
 from tests.kit.jetstream import jetstream_client
-from tests.kit.leafnode_peer import leaf_port
+from tests.kit.leafnode_peer import leaf_peer, leaf_port
 from tests.kit.servers import ServerKind, running_server
 
 HUB = """
@@ -110,3 +110,22 @@ async def test_further_router_asks_the_first_before_a_request_has_no_responders(
             await clients[2].send(b"PUB service inbox 0\r\n\r\n")
             assert b"503" in (await clients[2].expect_message()).header
             assert trio.current_time() - started_at > 0.4
+
+
+async def test_checks_over_the_limit_of_a_leafnode_wait_for_the_peers_too():
+    """A cluster of leafnodes sends one for each stream that it hands over, to keep what it republishes in order."""
+    count = 150
+    async with running_server(ServerKind.NATSFLEET, config=HUB) as top, fault_proxy_to(leaf_port(top)) as proxy:
+        config = f'leafnodes {{ listen: "127.0.0.1:-1", remotes: [{{ url: "nats://127.0.0.1:{proxy.port}" }}] }}'
+        async with running_server(ServerKind.NATSFLEET, config=config) as hub, leaf_peer(hub) as leaf:
+            async with connected_client(hub) as near, connected_client(top) as far:
+                await wait_for_delivery(near, far, "linked")
+            await leaf.join("site", confirms_interest=True)
+            proxy.block(BlockedDirection.TO_DIALER)
+            await leaf.send(b"".join(b"CTL CHECK %d 1\r\n" % (number + 1) for number in range(count)))
+            assert not [line for line in await leaf.read_until_pong() if line.startswith(b"CTL DONE")]
+            proxy.unblock(blackhole_existing=False)
+            answers = set()
+            while len(answers) < count:
+                if (line := await leaf.line()).startswith(b"CTL DONE"):
+                    answers.add(line)

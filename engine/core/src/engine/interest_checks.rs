@@ -28,6 +28,10 @@ const BACKOFF_NS: u64 = 10_000_000_000;
 const HOPS_MAX: u64 = 4;
 /// One leafnode connection makes this router flush its peers so many times in a second.
 const LEAFNODE_CHECKS_MAX: u32 = 100;
+/// Further checks wait this long, and then share one flush with those of all other leafnodes.
+const SHARED_FLUSH_DELAY_NS: u64 = 10_000_000;
+/// One leafnode connection may have so many checks in a second. This router answers any more by itself.
+const SHARED_CHECKS_MAX: u32 = 20_000;
 const SECOND_NS: u64 = 1_000_000_000;
 /// A larger pull from a leafnode is not kept.
 const PULL_BYTES_MAX: usize = 4096;
@@ -55,6 +59,8 @@ enum Held {
     LeafnodePull(HeldMessage),
     /// A client's PING after a new subscription, which the node's other routers must know of before the PONG.
     Ping,
+    /// The checks of leafnodes that share a flush.
+    Shared(Vec<FlushRequest>),
 }
 
 #[derive(Debug)]
@@ -82,6 +88,9 @@ pub(super) struct InterestChecks {
     /// How many checks each leafnode connection has caused in `counted_second`, by its client ID.
     leafnode_counts: BTreeMap<u64, u32>,
     counted_second: u64,
+    /// The checks that wait for the next shared flush, which is due at `shared_due_ns`.
+    shared: Vec<FlushRequest>,
+    shared_due_ns: Option<u64>,
 }
 
 impl InterestChecks {
@@ -90,7 +99,7 @@ impl InterestChecks {
             return Some(0);
         }
         let oldest = self.waiting.values().take(1).chain(self.awaiting_streams.first());
-        oldest.map(|check| check.deadline_ns).min()
+        oldest.map(|check| check.deadline_ns).chain(self.shared_due_ns).min()
     }
 
     /// Ends the wait for the node's streams.
@@ -126,12 +135,23 @@ impl InterestChecks {
         *count <= LEAFNODE_CHECKS_MAX
     }
 
+    /// Has a check that is over its leafnode's limit wait for the next shared flush. Returns false if it has too many.
+    fn share(&mut self, request: FlushRequest, now_ns: u64) -> bool {
+        if self.leafnode_counts.get(&request.cid).is_some_and(|&count| count > SHARED_CHECKS_MAX) {
+            return false;
+        }
+        self.shared.push(request);
+        self.shared_due_ns.get_or_insert(now_ns + SHARED_FLUSH_DELAY_NS);
+        true
+    }
+
     fn take_due(&mut self, now_ns: u64) -> Vec<Check> {
         while let Some(late) = self.waiting.first_entry().filter(|first| first.get().deadline_ns <= now_ns) {
             let check = late.remove();
             match check.held {
                 Held::Ping => self.ping_backoff_until_ns = now_ns + BACKOFF_NS,
                 Held::Publish(_) | Held::LeafnodePull(_) => self.backoff_until_ns = now_ns + BACKOFF_NS,
+                Held::Shared(_) => {}
             }
             self.confirmed.push(check);
         }
@@ -273,17 +293,47 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let cid = conn.admission.cid;
         let is_from_sibling = conn.kind == ConnKind::Sibling;
+        let request = FlushRequest { cid, id, flushes_routes: true };
         if hops == 0 || !(is_from_sibling || self.interest_checks.admits_leafnode(cid, now_ns)) {
-            return self.conns.send(slot, &ClaimControl::Done { id }.encode());
+            if hops == 0 || !self.interest_checks.share(request, now_ns) {
+                self.conns.send(slot, &ClaimControl::Done { id }.encode());
+            }
+            return;
         }
         // A router asks each of the node's others itself.
         let links = self.list_links(slot, |kind| !(is_from_sibling && kind == ConnKind::Sibling));
-        self.flush_with_links(FlushRequest { cid, id, flushes_routes: true }, &links, hops - 1);
+        self.flush_with_links(request, &links, hops - 1);
+    }
+
+    /// Flushes the peers once for all the checks that were over the limits of their leafnodes.
+    fn start_shared_flush(&mut self, now_ns: u64) {
+        let checks = &mut self.interest_checks;
+        checks.last_id += 1;
+        let id = checks.last_id;
+        let held = Held::Shared(std::mem::take(&mut checks.shared));
+        checks.waiting.insert(id, Check { cid: OWN_CHECK, held, started_ns: now_ns, deadline_ns: now_ns + SECOND_NS });
+        let links = checks.links.clone();
+        self.flush_with_links(FlushRequest { cid: OWN_CHECK, id, flushes_routes: true }, &links, 0);
+    }
+
+    fn answer_shared_checks(&mut self, requests: &[FlushRequest]) {
+        for request in requests {
+            if let Some(slot) = self.conns.slot_of(request.cid) {
+                self.conns.send(slot, &ClaimControl::Done { id: request.id }.encode());
+            }
+        }
     }
 
     /// Goes on with what has waited for the checks that have ended.
     pub(super) fn tick_interest_checks(&mut self, now_ns: u64) {
+        if self.interest_checks.shared_due_ns.take_if(|due_ns| *due_ns <= now_ns).is_some() {
+            self.start_shared_flush(now_ns);
+        }
         for check in self.interest_checks.take_due(now_ns) {
+            if let Held::Shared(requests) = &check.held {
+                self.answer_shared_checks(requests);
+                continue;
+            }
             let Some(slot) = self.conns.slot_of(check.cid) else { continue };
             if self.conns.get(slot).is_none_or(|conn| conn.closing.is_some()) {
                 continue;
@@ -292,6 +342,7 @@ impl Engine {
                 Held::Publish(message) => self.route_publish_again(slot, message, check.started_ns, now_ns),
                 Held::LeafnodePull(pull) => self.route_pull_again(slot, pull, now_ns),
                 Held::Ping => self.conns.handle_ping(slot),
+                Held::Shared(_) => {}
             }
             self.run_deferred();
             if !matches!(check.held, Held::LeafnodePull(_)) {
