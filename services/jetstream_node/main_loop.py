@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from natsfleet.jetstream_node.api.serving.subscriptions import ApiSubscriptions
 from natsfleet.jetstream_node.cluster.account_loading import AccountLoading
 from natsfleet.jetstream_node.lifecycle import JetStreamNode, RoleExit
+from natsfleet.jetstream_node.low_memory import LowMemory
 from natsfleet.jetstream_node.replicas.transfers import migrate_leaders
 from natsfleet.jetstream_node.resources import NodeResources, register_accounts
 from natsfleet.jetstream_node.streams.accounts import (
@@ -154,6 +155,7 @@ class JetStreamService:
                 self._start_clustering(nursery)
                 self._start_loading_accounts(nursery)
                 await self._node.start(nursery)
+                self._start_memory_watch(nursery)
                 await nursery.start(self._monitoring.run)
                 nursery.start_soon(self._router.run, self._on_connected, name="router")
                 nursery.start_soon(self._start_up, nursery)
@@ -195,6 +197,11 @@ class JetStreamService:
         log, find_stream = self._core.resources.log, self._core.registry.describe_group
         detector = StallDetector(log, self._channel, count=self._count_long_step, find_stream=find_stream)
         nursery.start_soon(detector.run, self._plan.options.fleet.long_step_ns, name="stall detector")
+
+    def _start_memory_watch(self, nursery: trio.Nursery) -> None:
+        core = self._core
+        low_memory = LowMemory(core.nodes, core.meta.machine, core.store, core.settings, core.resources.log)
+        nursery.start_soon(low_memory.run, self._plan.node_pid, name="memory")
 
     def _start_clustering(self, nursery: trio.Nursery) -> None:
         core = self._core

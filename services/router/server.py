@@ -21,6 +21,7 @@ from natsfleet.router.lifecycle.live_config import LiveConfig
 from natsfleet.router.lifecycle.shutdown import close_clients, evict_clients, flush_servers
 from natsfleet.router.listeners.client_listeners import ClientListeners
 from natsfleet.router.listeners.client_setup import ClientSetup
+from natsfleet.router.listeners.low_memory import limit_clients_by_memory
 from natsfleet.router.ocsp.service import OcspService
 from natsfleet.router.pinned_certificates import close_unpinned
 from natsfleet.router.role_links.node_roles import NodeRoles
@@ -29,6 +30,7 @@ from natsfleet.router.system.service import SystemService
 from natsfleet.router.system.topology import Topology
 from natsfleet.shared.cluster.advertised import AdvertisedCluster, configured_cluster
 from natsfleet.shared.config.options.node import Options
+from natsfleet.shared.config.tls_blocks import list_tls_blocks
 from natsfleet.shared.process.control import (
     AccountLookupDone,
     CatchUp,
@@ -166,6 +168,8 @@ class Router:
             checks=self._ocsp.checks_for,
         )
 
+        self._compares_clocks = False
+
         handler.on_auth_error = self._system.on_auth_error
         handler.on_authorized = self._system.on_authorized
         self._client_setup.on_handshake_failed = self._system.on_handshake_failed
@@ -208,6 +212,7 @@ class Router:
             self._start_mqtt()
         detector = StallDetector(self._core.log, self._channel, count=self._system.monitoring.long_steps.count_own)
         nursery.start_soon(detector.run, options.fleet.long_step_ns, name="stall detector")
+        nursery.start_soon(limit_clients_by_memory, self._core, self._client_setup, self._plan.node_pid, name="memory")
         nursery.start_soon(self._dispatcher.run, name="events")
         nursery.start_soon(self._start_listeners, handshakers)
         if self._channel is not None:
@@ -226,10 +231,23 @@ class Router:
         self._nursery.start_soon(follow_activation_periods, core.imports, name="activation tokens")
 
     def _follow_cluster_time(self) -> None:
-        """Credentials expire by the cluster's time if this node's clock is behind."""
+        """Credentials and certificates expire by the cluster's time if this node's clock is behind."""
+        options = self._config.options
+        if self._core.logins.expiries is None and not list_tls_blocks(options):
+            return
+        self._roles.follow_cluster_time(self._check_expiries)
+        has_peers = enabled_cluster(options) is not None or options.gateway is not None
+        if has_peers and self._plan.router_number == 1 and not self._compares_clocks:
+            from natsfleet.router.system.peer_clocks import PeerClocks  # Lazy import: a single node has no peers.
+
+            self._compares_clocks = True
+            name = self._plan.identity.server_name or self._plan.identity.server_id
+            on_time = self._roles.hear_cluster_time if options.jetstream is None else None
+            self._nursery.start_soon(PeerClocks(self._system.peers, name=name, on_time=on_time).run, name="clocks")
+
+    def _check_expiries(self) -> None:
         if (expiries := self._core.logins.expiries) is not None:
-            # The timer replaces this callback each time that it waits.
-            self._roles.follow_cluster_time(lambda: expiries.on_earlier_deadline())
+            expiries.on_earlier_deadline()
 
     def _apply_issuers(self, prepared: list[PreparedIssuer]) -> None:
         logins = self._core.logins

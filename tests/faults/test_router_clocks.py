@@ -2,16 +2,22 @@
 
 import base64
 import json
+import re
 import time
+from contextlib import suppress
 
+import httpx
 import pytest
+import trio
 
 from tests.conformance.auth.test_jwt_users import USER, connect_as, expect_rejected
+from tests.kit.certificates import VALIDITY
 from tests.kit.console import until_problem
 from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import RECOVERY_S, ClusterSettings, JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
 from tests.kit.mqtt import mqtt_block, mqtt_config, mqtt_port
+from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
 from tests.kit.wall_clocks import WallClock
 
@@ -115,3 +121,47 @@ async def test_node_with_a_slow_clock_expires_jwts_by_the_time_of_its_cluster(fl
         await client.expect_err_and_close("User Authentication Expired", within_s=RECOVERY_S)
     await expect_rejected(fleet["n1"], dial, expired)
     await connect_as(fleet["n1"], dial, fresh)
+
+
+async def test_node_without_jetstream_expires_jwts_and_certificates_by_the_time_of_its_cluster(fleet, dial):
+    operator, system, account = Issuer("operator"), Issuer("account"), Issuer("account")
+    accounts = {each: account_jwt(each, operator) for each in (system, account)}
+    trust = operator_config(operator, system_account=system.public) + resolver_preload_config(accounts)
+    routes = fleet.addresses("n1", "n2", "n3")
+    urls = ", ".join(f'"nats://{address}"' for address in routes.values())
+    api_address = fleet.addresses("api")["api"]
+    server = fleet.authority.issue_server()
+    files = f'cert_file: "{server.cert_file}", key_file: "{server.key_file}", ca_file: "{fleet.authority.ca_file}"'
+    context = fleet.authority.client_context(fleet.authority.issue("user", subject=[("CN", "user")]))
+
+    def start(name, *, ahead_s):
+        clock = WallClock(fleet.folder / name)
+        clock.set_offset(ahead_s)
+        cluster = f'cluster {{ name: C, listen: "{routes[name]}", routes: [{urls}] }}'
+        tls = f"tls {{ {files}, verify: true }}\nallow_non_tls: true"
+        api = (
+            f'fleet {{ http_api {{ listen: "{api_address}", tls {{ {files}, verify: true }} }} }}'
+            if name == "n1"
+            else ""
+        )
+        fleet.start(name, f"{trust}\n{cluster}\n{tls}\n{api}", more_environment=clock.environment())
+
+    async def log_in_with_certificate():
+        async with raw_client(fleet["n1"], tls=context) as client:
+            await client.send(b"PING\r\n")
+            with suppress(AssertionError, trio.BrokenResourceError):
+                await client.next_item()
+
+    # The clock of n1 is behind the others. By theirs, the JWT and the certificate have expired.
+    start("n1", ahead_s=0)
+    admitted = await connect_as(fleet["n1"], dial, user_jwt(USER, account, members={"exp": int(time.time()) + 600}))
+    await log_in_with_certificate()
+    assert "TLS handshake error" not in fleet["n1"].log_text()
+    for name in ("n2", "n3"):
+        start(name, ahead_s=2 * int(VALIDITY.total_seconds()))
+    await admitted.expect_err_and_close("User Authentication Expired", within_s=RECOVERY_S)
+    await log_in_with_certificate()
+    await eventually(lambda: re.search("TLS handshake error.*expired", fleet["n1"].log_text()))
+    async with httpx.AsyncClient(verify=context, headers={"Authorization": "Bearer token"}) as caller:
+        response = await caller.post(f"https://{api_address}/v1/subjects/a")
+    assert "the client certificate has expired" in response.text

@@ -25,6 +25,7 @@ import trio
 from anyio.abc import SocketStream
 
 from natsfleet.jetstream_node import resources
+from natsfleet.shared.process.memory_watch import MemoryWatch
 from natsfleet.shared.process.stall_detector import StallDetector
 from natsfleet.tools import command
 from natsfleet.tools.backup import lock
@@ -87,6 +88,8 @@ def replace_threads() -> None:
     threading.Thread.start = _forbid("threading.Thread.start")
     # The detector measures CPU time, on a thread of its own.
     StallDetector.run = lambda self, long_ns: trio.sleep_forever()
+    # All nodes share the memory of this process.
+    MemoryWatch.measure = lambda self: trio.sleep_forever()
     # A backup ends long before a thread would have to renew its lock.
     unstarted = SimpleNamespace(start=lambda: None, is_alive=lambda: False)
     lock.threading = SimpleNamespace(Event=threading.Event, Thread=lambda **_options: unstarted)

@@ -144,7 +144,7 @@ impl ToPy for mqtt::MqttEvent {
         Self::SubscriptionsDrained { numbers } => instance!(py, mqtt.SubscriptionsDrained(numbers)),
         Self::MemberRightsChanged { consumer, denied } => instance!(py, mqtt.MemberRightsChanged(consumer, denied)),
         Self::MembersRequested { consumer, seq } => instance!(py, mqtt.MembersRequested(consumer, seq)),
-        Self::SessionEnded { publishes_will, expiry_s, failure } => instance!(py, mqtt.SessionEnded(publishes_will, expiry_s, failure)),
+        Self::SessionEnded { publishes_will, expiry_s, failure, will } => instance!(py, mqtt.SessionEnded(publishes_will, expiry_s, failure, will)),
     } }
 }
 impl FromPy for mqtt::MqttSettings {
@@ -170,6 +170,14 @@ impl FromPy for mqtt::SessionStart {
 }
 impl FromPy for mqtt::StoredSubscription {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { filter, options, identifier, grant, is_draining })) }
+}
+impl ToPy for mqtt::WillProgress {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { is_published, is_stored, accounts, is_at_hub } => instance!(py, mqtt.WillProgress(is_published, is_stored, accounts, is_at_hub)),
+    } }
+}
+impl FromPy for mqtt::WillProgress {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { is_published, is_stored, accounts, is_at_hub })) }
 }
 impl ToPy for views::AccountView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
@@ -657,6 +665,7 @@ impl FromPy for operations::Operation {
         "SetBatchLimits" => fields!(value, Self::SetBatchLimits { limits }),
         "SetCatchUpLimit" => fields!(value, Self::SetCatchUpLimit { max_bytes }),
         "SetMemoryLimits" => fields!(value, Self::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes, index_bytes }),
+        "SetLowMemory" => fields!(value, Self::SetLowMemory { groups }),
         "SetRemoteUsage" => fields!(value, Self::SetRemoteUsage { streams }),
         "AwaitUsage" => fields!(value, Self::AwaitUsage {  }),
         "ConfigureReads" => fields!(value, Self::ConfigureReads { server, domain, seed, info_limit, request_limit }),

@@ -204,6 +204,11 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.send_to_peer(cid, &line));
     }
 
+    /// Has the engine's listeners refuse the clients beyond `count` with `error`. None ends that.
+    fn limit_clients(&self, count: Option<u64>, error: String) {
+        self.submit(move |engine, _| engine.limit_clients(count, error));
+    }
+
     /// Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start.
     fn measure_rtt(&self, cid: u64) {
         self.submit(move |engine, now_ns| engine.measure_rtt(cid, now_ns));
@@ -483,6 +488,11 @@ impl ForwardingEngine {
     fn connections(&self, py: Python<'_>, cids: Option<Vec<u64>>) -> PyResult<Out<Vec<ConnectionView>>> {
         let cids = cids.map_or_else(|| self.client_ids(py, None), Ok)?;
         self.query_batches(py, &cids, |event_loop, batch| event_loop.engine().conn_views(batch)).map(Out)
+    }
+
+    /// Returns a leafnode connection, or None if it has closed.
+    fn leafnode(&self, py: Python<'_>, cid: u64) -> PyResult<Out<Option<ConnectionView>>> {
+        self.query(py, move |event_loop| Out(event_loop.engine().leafnode_view(cid)))
     }
 
     /// Returns all route connections.

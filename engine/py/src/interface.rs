@@ -41,7 +41,7 @@ pub mod messages {
 pub mod mqtt {
     pub use natsfleet_core::mqtt::{
         Grant, MqttEvent, MqttSettings, MqttTotals, RequestedSubscription, SessionRequest, SessionStart,
-        StoredSubscription,
+        StoredSubscription, WillProgress,
     };
 }
 

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 
 use crate::convert::In;
 use crate::engine::{ForwardingEngine, Message};
-use crate::interface::mqtt::{Grant, MqttSettings, SessionStart};
+use crate::interface::mqtt::{Grant, MqttSettings, SessionStart, WillProgress};
 
 /// Sends MQTT commands to the forwarding thread. Only `list_accounts` waits for it.
 #[pyclass(frozen)]
@@ -79,9 +79,26 @@ impl MqttEngine {
         self.engine.borrow(py).query(py, |event_loop| event_loop.engine().list_mqtt_accounts())
     }
 
-    /// Publishes a will. `SessionEnded` reports the outcome under `cid`, which must be unused.
-    fn publish_will(&self, py: Python<'_>, cid: u64, account: u32, will_id: u64, will: Vec<u8>) {
-        self.submit(py, move |engine, now_ns| engine.publish_mqtt_will(cid, account, will_id, &will, now_ns));
+    /// Publishes a will, or continues after `progress`. `SessionEnded` reports the outcome under `cid`, which must be unused.
+    #[allow(clippy::too_many_arguments)]
+    fn publish_will(
+        &self,
+        py: Python<'_>,
+        cid: u64,
+        account: u32,
+        will_id: u64,
+        will: Vec<u8>,
+        progress: In<WillProgress>,
+        wait_ns: u64,
+    ) {
+        self.submit(py, move |engine, now_ns| {
+            engine.publish_mqtt_will((cid, account), will_id, &will, progress.0, wait_ns, now_ns);
+        });
+    }
+
+    /// Keeps a client's messages with QoS 1 and 2 from overtaking these wills in a stream.
+    fn set_waiting_wills(&self, py: Python<'_>, cid: u64, wills: Vec<Vec<u8>>) {
+        self.submit(py, move |engine, now_ns| engine.set_waiting_mqtt_wills(cid, &wills, now_ns));
     }
 
     /// Has the account's sessions repeat what a change of stream leader may have lost.

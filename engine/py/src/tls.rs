@@ -264,6 +264,12 @@ fn spki_sha256<'py>(py: Python<'py>, certificate_der: &[u8]) -> Option<Bound<'py
     tls::spki_sha256(certificate_der).map(|hash| PyBytes::new(py, &hash))
 }
 
+/// Has certificates expire by this present Unix time if the system's is earlier. 0 ends that.
+#[pyfunction]
+fn set_certificate_time(time_ns: i64) {
+    tls::set_cluster_time(time_ns);
+}
+
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<TlsServer>()?;
@@ -272,5 +278,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("TlsConfigError", py.get_type::<TlsConfigError>())?;
     module.add("TlsError", py.get_type::<TlsError>())?;
     module.add("NotTlsError", py.get_type::<NotTlsError>())?;
+    module.add_function(wrap_pyfunction!(set_certificate_time, module)?)?;
     module.add_function(wrap_pyfunction!(spki_sha256, module)?)
 }

@@ -224,7 +224,14 @@ impl Fuzzer {
                 if !request.will.is_empty() {
                     let will_cid = self.take_id().into();
                     self.sessions += 1;
-                    self.engine.publish_mqtt_will(will_cid, 0, 1, &request.will, self.now_ns);
+                    self.engine.publish_mqtt_will(
+                        (will_cid, 0),
+                        1,
+                        &request.will,
+                        Default::default(),
+                        1_000_000_000,
+                        self.now_ns,
+                    );
                 }
             }
             MqttEvent::SubscribeReceived { subscriptions: requested } => {

@@ -255,6 +255,7 @@ class PeerSelector:
         is_counted = own is not None and own.config.num_replicas > 1 and node_id in own.peers
         capacity = node.memory_bytes if own is not None and own.config.storage == "memory" else node.file_bytes
         online = next((each for each in self._nodes.online_nodes() if each.node_id == node_id), None)
+        has_replica = own is not None and node_id in own.hosts
         return Candidate(
             node_id=node_id,
             name=node.name,
@@ -263,6 +264,7 @@ class PeerSelector:
             is_online=self._nodes.is_online(node_id),
             is_stalled=online is not None and online.is_stalled,
             is_stopping=online is not None and online.is_stopping,
+            is_low_on_memory=online is not None and online.is_low_on_memory and not has_replica,
             is_being_removed=self._nodes.is_being_removed(node_id),
             streams=load.streams,
             memory_bytes=node.memory_bytes - load.memory_bytes,

@@ -64,6 +64,8 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """The node's disk is slow or hung, so leaders and readers should be elsewhere."""
     is_stopping: bool = False
     """The node is in lame duck mode or shuts down, so it is the last choice for a replica."""
+    is_low_on_memory: bool = False
+    """The node gets no new replica, and its streams take no new subjects and consumers."""
     follows_claims: bool = False
     """Sent for release 1.2.0, which uses no claims while a member lacks it."""
     removes_nodes: bool = False

@@ -70,6 +70,8 @@ class Candidate(Struct, frozen=True, kw_only=True):
     is_being_removed: bool = False
     is_too_small: bool = False
     """It has no room for what the stream already stores."""
+    is_low_on_memory: bool = False
+    """It can take no new replica."""
     waived_tags: Collection[str] = ()
 
 
@@ -159,6 +161,8 @@ def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placemen
             return reasons.add_tag("tags excluded", name)
     if candidate.is_too_small or max(config.max_bytes, 0) > available_bytes(candidate, config):
         return reasons.add("insufficient storage")
+    if candidate.is_low_on_memory:
+        return reasons.add("server is low on memory")
     if candidate.is_at_ha_limit and config.num_replicas > 1:
         return reasons.add("miscellaneous issue")
     return True

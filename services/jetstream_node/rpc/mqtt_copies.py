@@ -23,12 +23,17 @@ _NO_MESSAGE: Final = 0
 """A secure delete of this sequence has an MQTT stream erase only what it has removed earlier."""
 
 
+class _WaitingWill(Struct):
+    packet: bytes
+
+
 class _SessionState(Struct):
     """A part of a session's state record. `will` is a PUBLISH packet, which ends with its payload."""
 
     owner: str = ""
     closed_ms: int = 0
     will: bytes = b""
+    waiting_wills: tuple[_WaitingWill, ...] = ()
 
 
 def digest_payload(payload: bytes) -> str:
@@ -45,7 +50,10 @@ def _has_payload(message: queries.StoredMessage, search: FindPayload) -> bool:
     except InvalidJsonError:
         return False  # a delete marker or a probe
     is_being_released = bool(state.owner) and state.closed_ms > 0
-    return is_being_released and digest_payload(state.will[-search.will_bytes :]) == search.digest
+    packets = [will.packet for will in state.waiting_wills]
+    if is_being_released:
+        packets.append(state.will)
+    return any(digest_payload(packet[-search.will_bytes :]) == search.digest for packet in packets)
 
 
 async def find_payload(store: WorkerClient, stream: Stream, search: FindPayload) -> Sequences:

@@ -26,6 +26,8 @@ class Capacity:
     def check_stream(self, account: Account, config: StreamConfig, *, replacing: Stream | None = None) -> None:
         """Raise ApiError if the stream would exceed a count limit, or if its `max_bytes` cannot be reserved."""
         self.check_counts(account, config, replacing=replacing)
+        if replacing is None and self._settings.standalone and self._settings.is_low_on_memory:
+            raise _low_memory_error("the server is low on memory, so it takes no new streams")
         # A stream without `max_bytes` needs some unreserved space in the tier that it enters.
         is_new = replacing is None or account.tier(replacing.config.num_replicas) != account.tier(config.num_replicas)
         self._check_bytes(account, config, 1 if config.max_bytes < 0 and is_new else config.max_bytes)
@@ -98,6 +100,11 @@ class Capacity:
             if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
                 raise ApiError(code)
 
+    def check_memory_for_consumer(self, stream: Stream) -> None:
+        """Raise ApiError if a node that would keep a new consumer is low on memory."""
+        if stream.group in self._settings.low_memory_groups:
+            raise _low_memory_error("a server of this stream is low on memory, so the stream takes no new consumers")
+
     def check_consumer(self, account: Account, stream: Stream, *, replicas: int, counted: int, alike: int) -> None:
         """Raise ApiError if the stream cannot have another consumer with this replica count.
 
@@ -111,6 +118,10 @@ class Capacity:
             stream_limit = self._settings.options.limits.default_max_consumers
         if 0 < stream_limit <= counted or 0 < account_limit <= (counted if own_tier is None else alike):
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
+
+
+def _low_memory_error(cause: str) -> ApiError:
+    return ApiError(ErrorCode.INSUFFICIENT_RESOURCES, f"{ErrorCode.INSUFFICIENT_RESOURCES.description}: {cause}")
 
 
 def find_consumer_limit(account: Account, config: StreamConfig, settings: NodeSettings) -> int:

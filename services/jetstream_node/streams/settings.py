@@ -30,6 +30,9 @@ class NodeSettings:
         self.cluster: Final = cluster.name if cluster is not None else ""
         self.standalone: Final = cluster is None
         self.max_payload = options.max_payload_bytes
+        self.is_low_on_memory = False
+        self.low_memory_groups: set[int] = set()
+        """The streams that have a replica on a node which is low on memory."""
 
     @property
     def memory_bytes(self) -> int:

@@ -204,8 +204,10 @@ class EdgeService:
                 new = join_site(login, new, await store.records.read_time_s())
             if store is not self._store:
                 raise EnrolmentError("the account of the sites has changed")
-            if isinstance(new, Rejected) or new == old:
+            if isinstance(new, Rejected):
                 return new
+            if new == old:
+                return await self._leafnodes.claim_site_name(login, account=store.account) or new
             if await store.records.replace(new, seq=seq):
                 key = login.options.nkey
                 self._log(store, f"Edge site {quote(new.name)} has joined from {login.pending.ip} with key {key}")

@@ -7,48 +7,51 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import assert_never
 
 from msgspec.structs import replace
 
 from natsfleet.router.accounts.permissions import PermissionCache
 from natsfleet.router.auth.connect_options import ConnectOptions, parse_connect_options
-from natsfleet.router.auth.directory import AuthDirectory, UserKind
+from natsfleet.router.auth.directory import AuthDirectory
 from natsfleet.router.auth.errors import MalformedConnectError
 from natsfleet.router.auth.logins import Login
-from natsfleet.router.auth.recheck import SILENT_CLOSE, Close, Keep, RecheckResult, ReplacePermissions, recheck
-from natsfleet.router.auth.result import Authorized, ConnectionLimits, Rejected, effective_limits
-from natsfleet.router.auth.stamp import VIA_LEAFNODE, encode_login, encode_site
-from natsfleet.router.auth.usage_limits import has_usage_limits, rate_limits
+from natsfleet.router.auth.result import Authorized, Rejected
+from natsfleet.router.auth.usage_limits import has_usage_limits
 from natsfleet.router.leafnodes.client_details import describe_pending_leafnode
 from natsfleet.router.leafnodes.duplicates import Duplicates
-from natsfleet.router.leafnodes.negotiation import choose_extensions, describe_accepted, describe_dialed, keeps_sessions
+from natsfleet.router.leafnodes.handovers import (
+    Handovers,
+    bind_account,
+    build_initial_handover,
+    describe_accepted_rights,
+    describe_dialed_rights,
+    describe_inbound,
+)
+from natsfleet.router.leafnodes.name_claims import NameClaims
+from natsfleet.router.leafnodes.negotiation import choose_extensions, keeps_sessions
 from natsfleet.router.leafnodes.outbound_handshake import LeafFailed
 from natsfleet.router.leafnodes.payload_limits import PayloadLimits
 from natsfleet.router.leafnodes.policy import (
     LeafPolicy,
-    build_leaf_permissions,
     check_leafnode,
-    list_unwanted,
     reject_leafnode,
 )
 from natsfleet.router.leafnodes.protocol import (
     HubInfo,
     LeafConnect,
     LocalServerInfo,
-    encode_connect_info,
     encode_initial_info,
     encode_jetstream_offer,
     encode_payload_limit,
     parse_leaf_connect,
     redact_leaf_connect,
 )
+from natsfleet.router.leafnodes.reauthorization import Reauthorization
 from natsfleet.router.leafnodes.registry import LeafPeer, LeafRegistry, PendingLeaf, TransportInfo
-from natsfleet.router.leafnodes.shared_domain import LeafConnection, SharedDomain
+from natsfleet.router.leafnodes.shared_domain import SharedDomain
 from natsfleet.router.leafnodes.site_rights import (
     SiteLogin,
     authorize_site,
-    build_announced_permissions,
     encode_fixed_interest,
     has_expired,
     is_site_login,
@@ -57,22 +60,15 @@ from natsfleet.router.leafnodes.site_rights import (
 )
 from natsfleet.router.leafnodes.sites import Sites
 from natsfleet.router.lifecycle.core import RouterCore
-from natsfleet.shared.cluster.compression import NOT_SUPPORTED, OFF
 from natsfleet.shared.cluster.routes.protocol import MalformedLineError
 from natsfleet.shared.config.options.leafnodes import RemoteOptions
-from natsfleet.shared.config.site_servers import replicate_template
-from natsfleet.shared.config.site_template import build_site_template
-from natsfleet.shared.engine.handover import Admission, RemoteServer
-from natsfleet.shared.engine.handover import ConnectOptions as ProtocolOptions
-from natsfleet.shared.engine.limits import payload_limit, subscription_limit
+from natsfleet.shared.engine.handover import Admission
 from natsfleet.shared.identity.certificates import PeerCertificate
 from natsfleet.shared.identity.permissions import Permissions
 from natsfleet.shared.net.tls import UNPINNED_TEXT, matches_pins
-from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.system.enrolment import SiteRecord
 from natsfleet.shared.wire import errors
 from natsfleet.shared.wire.close_reasons import CloseReason
-from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.quote import quote
 
 
@@ -81,24 +77,19 @@ def format_loop_error(account: str) -> str:
     return f"Loop detected for leafnode account={quote(account)}. Delaying attempt to reconnect for 30s"
 
 
-def _build_template(policy: LeafPolicy, site: SiteRecord) -> JsonObject | None:
-    if policy.edge is None:
-        return None
-    return replicate_template(build_site_template(policy.edge, site.name), servers=len(site.servers))
-
-
 class LeafConnectHandler:
     """Authenticates and registers leafnodes. `cluster` returns the local cluster name."""
 
     __slots__ = (
-        "_authorized",
         "_engine",
+        "_handovers",
         "_log",
         "_logins",
-        "_numbers",
         "_on_auth_error",
         "_pending",
         "_permission_cache",
+        "_reauthorization",
+        "clones",
         "cluster",
         "duplicates",
         "enrolled",
@@ -130,15 +121,17 @@ class LeafConnectHandler:
         self.payload_limits = PayloadLimits(core.engine, self._encode_payload_limit)
         self.cluster = cluster
         self._engine = core.engine
-        self._numbers = core.numbers
         self._logins = core.logins
         self._log = core.log
         self._permission_cache = PermissionCache()
         self._pending: dict[int, PendingLeaf] = {}
-        self._authorized: dict[int, Authorized] = {}
+        self._handovers = Handovers(core.numbers, self._permission_cache, self.payload_limits)
+        self.clones: NameClaims | None = None
+        """Set if this server accepts leafnodes."""
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
         self.enrolled: dict[int, SiteRecord] = {}
         """The record with which each connection of an enrolled site has logged in."""
+        self._reauthorization = Reauthorization(core, self.registry, self.payload_limits, self.enrolled)
         self.session_hubs: dict[int, str] = {}
         """The account of each connection to a hub that keeps this server's MQTT sessions."""
         self.on_site_login: Callable[[SiteLogin], None] | None = None
@@ -160,101 +153,10 @@ class LeafConnectHandler:
 
     def reload(self, policy: LeafPolicy) -> None:
         """Apply a new policy and disconnect leafnodes whose authorization changed."""
-        before, self.policy = self.policy, policy
+        before = self.policy
+        self.policy = policy
         self._permission_cache.clear()
-        for peer in self.registry:
-            interval_ns = policy.ping_interval_for(websocket=peer.websocket)
-            self._engine.set_timeouts(peer.cid, ping_interval_ns=interval_ns, overrides=policy.timeouts)
-            if peer.solicited and (account := policy.directory.accounts.get(peer.account)) is not None:
-                self._set_limits(peer.cid, effective_limits(account, policy.directory))
-        for cid, authorized in tuple(self._authorized.items()):
-            is_site = cid in self.enrolled
-            outcome = self._recheck_site(cid, before) if is_site else self._recheck(cid, authorized, before.directory)
-            if not isinstance(outcome, Close) and self._default_account_changed(cid, authorized):
-                outcome = Close(err_text=None, close_reason=CloseReason.CLIENT_CLOSED)
-            match outcome:
-                case Keep():
-                    pass
-                case ReplacePermissions(authorized=new):
-                    self._reauthorize(cid, before=authorized, after=new)
-                case Close(err_text=text, close_reason=reason, log_text=log_text):
-                    self._disconnect(cid, reason, text, log_text)
-                case _:
-                    assert_never(outcome)
-            if not isinstance(outcome, Close) and (kept := self.registry.find(cid)) is not None:
-                # Also after `Keep`, which does not look at the account of an anonymous leafnode.
-                current = self._bind_account(self._authorized[cid])
-                self._logins.update_usage_limits(cid, current, started_ns=kept.started_ns)
-
-    def _reauthorize(self, cid: int, *, before: Authorized, after: Authorized) -> None:
-        if after.permissions != before.permissions:
-            # Permissions are only exchanged during the handshake, so a change requires a reconnect.
-            text = "Permissions changed, closing leafnode connection"
-            self._disconnect(cid, CloseReason.AUTHENTICATION_EXPIRED, None, text)
-            return
-        self._authorized[cid] = after
-        self._set_limits(cid, after.limits)
-        self._logins.schedule_expiry(cid, after)
-
-    def _set_limits(self, cid: int, limits: ConnectionLimits) -> None:
-        self._engine.set_limits(
-            cid,
-            payload_max=payload_limit(limits.max_payload_bytes),
-            subs_max=subscription_limit(limits.max_subscriptions),
-        )
-        self.payload_limits.announce(cid, limits.max_payload_bytes)
-
-    def _recheck(self, cid: int, authorized: Authorized, before: AuthDirectory) -> RecheckResult:
-        """Reauthorize a connected leafnode against the new directory."""
-        user, peer = authorized.user, self.registry.find(cid)
-        if user is None or user.credentials is None or peer is None:
-            return recheck(authorized, self.directory)
-        # Lazy import: only needed in operator mode.
-        from natsfleet.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
-
-        session = JwtSession(
-            jwt=user.credentials.jwt,
-            subject=user.name,
-            issuer=user.credentials.issuer,
-            account=user.account,
-            remote_ip=peer.ip,
-            listener=authorized.listener,
-            connection_type=authorized.connection_type,
-            proxy_key=authorized.proxy_key,
-            sentinel_expires_ns=user.credentials.sentinel_expires_ns,
-        )
-        if user.kind is UserKind.CALLOUT:
-            from natsfleet.router.auth.callout.users import recheck_callout_user
-
-            return recheck_callout_user(
-                session,
-                identity=authorized.identity,
-                before=before,
-                after=self.directory,
-                now_ns=self._logins.wall_ns(),
-            )
-        return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._logins.wall_ns())
-
-    def _recheck_site(self, cid: int, before: LeafPolicy) -> RecheckResult:
-        """A site learns its rights and its template only when it connects."""
-        record, old = self.enrolled[cid], self._authorized[cid]
-        new = authorize_site(record, self.policy, old.connection_type, domain=self.server.domain)
-        if new is None or new.account.name != old.account.name:
-            return SILENT_CLOSE
-        if before.edge != self.policy.edge and _build_template(before, record) != _build_template(self.policy, record):
-            return SILENT_CLOSE
-        return Keep() if new == old else ReplacePermissions(authorized=new)
-
-    def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
-        """Return whether an anonymous leafnode is bound to an account that is no longer the default."""
-        peer = self.registry.find(cid)
-        return authorized.user is None and peer is not None and peer.account != self.policy.default_account
-
-    def _disconnect(self, cid: int, reason: CloseReason, text: str | None, log_text: str) -> None:
-        peer = self.registry.find(cid)
-        if peer is not None and log_text:
-            self._log.error(f"{peer.log_prefix} - {log_text}")
-        self._engine.close(cid, reason, text)
+        self._reauthorization.apply(before, policy, domain=self.server.domain)
 
     @property
     def directory(self) -> AuthDirectory:
@@ -270,7 +172,7 @@ class LeafConnectHandler:
         )
         self._pending[pending.cid] = pending
         self._log.info(f"{pending.log_prefix} - Leafnode connection created ")
-        handover = self.initial_handover(pending.cid, websocket=transport.websocket)
+        handover = build_initial_handover(pending.cid, self.policy, websocket=transport.websocket)
         return self.initial_info(pending.cid, compression=compression), handover
 
     def initial_info(self, cid: int, *, compression: str) -> bytes:
@@ -298,21 +200,6 @@ class LeafConnectHandler:
             if detail:
                 self._log.error(f"{pending.log_prefix} - {detail}")
             self._log.info(f"{pending.log_prefix} - Leafnode connection closed: {reason.text}")
-
-    def initial_handover(self, cid: int, *, websocket: bool) -> Admission:
-        """Build a handover that allows only CONNECT, within the auth timeout."""
-        return Admission(
-            cid=cid,
-            account=0,
-            permissions=None,
-            options=ProtocolOptions(headers=self.directory.headers_supported),
-            payload_max=payload_limit(self.directory.max_payload_bytes),
-            subs_max=0,
-            ping_interval_ns=self.policy.ping_interval_for(websocket=websocket),
-            auth_timeout_ns=self.policy.auth_timeout_ns,
-            kind="leaf_spoke",
-            timeouts=self.policy.timeouts,
-        )
 
     def handle_connect(self, cid: int, text: bytes) -> bool:
         """Handle CONNECT. Return False if `cid` is not a pending leafnode connection."""
@@ -342,9 +229,16 @@ class LeafConnectHandler:
             # Ignore CONNECT options that apply only to clients.
             connect_options=replace(options, protocol=1, no_responders=False, account="", new_account=False),
             directory=lambda: self.directory,
-            admit=partial(self._admit, pending, connect),
+            admit=partial(self._admit, pending, connect, options),
             on_rejected=partial(self._on_rejected, pending, connect),
         )
+
+    async def claim_site_name(self, login: SiteLogin, *, account: str) -> Rejected | None:
+        """Refuse an enrolled site that has proved its identity if another server is connected under its name."""
+        if self.clones is None or login.pending.cid not in self._pending:
+            return None
+        peer = describe_inbound(login.pending, login.connect, account=account, user="", policy=self.policy)
+        return await self.clones.claim(peer)
 
     def finish_site_login(self, login: SiteLogin, result: SiteRecord | Rejected) -> None:
         """Admit or reject an enrolled site, unless its connection has closed meanwhile."""
@@ -372,17 +266,9 @@ class LeafConnectHandler:
         return None
 
     def solicited_handover(self, peer: LeafPeer, remote: RemoteOptions, info: HubInfo) -> Admission:
-        """Build the handover for a connection to a hub."""
-        account, granted = self.directory.accounts[peer.account], info.permissions
-        permissions = build_leaf_permissions(
-            incoming=None if granted is None else granted.subscribe,
-            outgoing=None if granted is None else granted.publish,
-            incoming_denied=remote.deny_imports,
-            outgoing_denied=remote.deny_exports,
-            responses=granted,
-        )
-        blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)
-        hub = LeafConnection(server_id=peer.server_id, permissions=permissions, blocked=blocked)
+        """Note what a hub offers, and build the handover for the connection to it."""
+        account = self.directory.accounts[peer.account]
+        hub = describe_dialed_rights(peer, remote, info, self.policy)
         self.shared_domain.hub_joined(peer.cid, hub)
         extensions = choose_extensions(remote, info, policy=self.policy, domain=self.server.domain)
         if keeps_sessions(remote, info, policy=self.policy) and not account.is_system:
@@ -391,34 +277,13 @@ class LeafConnectHandler:
             self._log.warn(
                 f"{peer.log_prefix} - JetStream not extended: the hub is not natsfleet. Use default_js_domain"
             )
-        limits = effective_limits(account, self.directory)
-        if info.payload_limit_bytes:
-            self.payload_limits.add(peer.cid, announced_bytes=limits.max_payload_bytes)
-        return replace(
-            self.initial_handover(peer.cid, websocket=peer.websocket),
-            account=self._numbers.number(account.name),
-            permissions=self._permission_cache.get(hub.effective()),
-            options=ProtocolOptions(headers=info.headers and self.directory.headers_supported),
-            payload_max=payload_limit(limits.max_payload_bytes),
-            subs_max=subscription_limit(limits.max_subscriptions),
-            system=account.is_system,
-            auth_timeout_ns=None,
-            kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=describe_dialed(peer, info, extensions),
-            # A server that dials in can claim to be a hub, so only the one that this server has dialed is believed.
-            remote=RemoteServer(
-                peer.remote_name,
-                info.traces,
-                metadata=peer.metadata.encode(),
-                verifies_stamps=peer.spoke and info.verifies_stamps,
-                returns_deliveries=extensions.returns_deliveries,
-            ),
-            publisher=VIA_LEAFNODE,
-        )
+        return self._handovers.for_dialed(peer, info, hub, extensions=extensions, policy=self.policy)
 
     def remove(self, cid: int) -> PendingLeaf | None:
         """Stop tracking a closed connection and return its pending state, if any."""
-        self._authorized.pop(cid, None)
+        self._reauthorization.remove(cid)
+        if self.clones is not None:
+            self.clones.release(cid)
         self.enrolled.pop(cid, None)
         self.session_hubs.pop(cid, None)
         self.shared_domain.remove(cid)
@@ -438,38 +303,21 @@ class LeafConnectHandler:
             described = replace(describe_pending_leafnode(claimed), account=rejected.event_account)
             self._on_auth_error(described, rejected.reason)
 
-    def _bind_account(self, authorized: Authorized) -> Authorized:
-        if authorized.user is not None:
-            return authorized
-        return replace(authorized, account=self.directory.accounts[self.policy.default_account])
-
-    def _admit(self, pending: PendingLeaf, connect: LeafConnect, authenticated: Authorized) -> Rejected | None:
-        authorized = self._bind_account(authenticated)
+    def _admit(
+        self, pending: PendingLeaf, connect: LeafConnect, options: ConnectOptions, authenticated: Authorized
+    ) -> Rejected | None:
+        authorized = bind_account(authenticated, self.policy)
         if (rejected := self._validate(pending, connect, authorized)) is not None:
             return rejected
-        self._authorized[pending.cid] = authenticated
-        self._logins.has_usage_limits |= has_usage_limits(authorized)
         account = authorized.account
-        peer = LeafPeer(
-            cid=pending.cid,
-            ip=pending.ip,
-            port=pending.port,
-            name=connect.name,
-            member=connect.member,
-            server_id=connect.server_id,
-            cluster=connect.cluster,
-            account=account.name,
-            remote_account=connect.remote_account,
-            spoke=connect.is_hub,
-            solicited=False,
-            isolated=self.policy.isolate or connect.isolate,
-            started_ns=pending.started_ns,
-            user=authorized.identity.user_id,
-            websocket=pending.transport.websocket,
-            version=connect.version,
-            tls=pending.transport.tls,
-            compression=OFF if connect.compress_mode == OFF else NOT_SUPPORTED,
-        )
+        user = authorized.identity.user_id
+        peer = describe_inbound(pending, connect, account=account.name, user=user, policy=self.policy)
+        if self.clones is not None and connect.domain and not self.clones.has_claimed(peer.cid):
+            login = self._build_login(pending, connect, options)
+            self.clones.start_claim(peer, partial(self._resume_login, login, authenticated, self.policy))
+            return None
+        self._reauthorization.add(pending.cid, authenticated)
+        self._logins.has_usage_limits |= has_usage_limits(authorized)
         duplicate = self.registry.find_duplicate(peer)
         if duplicate is not None:
             text = CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION.text
@@ -482,8 +330,18 @@ class LeafConnectHandler:
             self._engine.watch_input_lag(peer.cid)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
-        leaf = self._connection(connect, authorized)
-        self._engine.readmit(self._build_handover(connect, authorized, peer, leaf))
+        leaf = describe_accepted_rights(connect, authorized, self.policy)
+        handover = self._handovers.for_accepted(
+            peer,
+            connect,
+            authorized,
+            leaf,
+            site=self.enrolled.get(peer.cid),
+            policy=self.policy,
+            server=self.server,
+            cluster=self.cluster(),
+        )
+        self._engine.readmit(handover)
         if peer.cid in self.enrolled:
             self._engine.send_to_peer(peer.cid, encode_fixed_interest(peer.name))
         shares = self.policy.offers_jetstream and account.is_system and connect.domain == self.server.domain
@@ -497,6 +355,15 @@ class LeafConnectHandler:
         self.on_connected(peer)
         return None
 
+    def _resume_login(self, login: Login, result: Authorized, policy: LeafPolicy, refusal: Rejected | None) -> None:
+        """Go on with a login that has waited for the claim of its name. It was decided under `policy`."""
+        if login.client.cid not in self._pending:
+            return
+        if refusal is None and policy is not self.policy:
+            self._logins.start(login)
+        else:
+            self._logins.finish(login, refusal or result)
+
     def _validate(self, pending: PendingLeaf, connect: LeafConnect, authorized: Authorized) -> Rejected | None:
         """Run the post-authentication checks, in nats-server's order."""
         transport = pending.transport
@@ -507,58 +374,3 @@ class LeafConnectHandler:
             text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
             return reject_leafnode(CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text)
         return check_leafnode(connect, policy=self.policy, cluster=self.cluster())
-
-    def _connection(self, connect: LeafConnect, authorized: Authorized) -> LeafConnection:
-        account, granted = authorized.account, authorized.permissions
-        permissions = build_leaf_permissions(
-            incoming=None if granted is None else granted.publish,
-            outgoing=None if granted is None else granted.subscribe,
-            incoming_denied=(),
-            outgoing_denied=list_unwanted(connect, account.name),
-            responses=granted,
-        )
-        blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)
-        return LeafConnection(server_id=connect.server_id, permissions=permissions, blocked=blocked)
-
-    def _build_handover(
-        self, connect: LeafConnect, authorized: Authorized, peer: LeafPeer, leaf: LeafConnection
-    ) -> Admission:
-        account, limits, granted = authorized.account, authorized.limits, authorized.permissions
-        extensions = connect.extensions
-        if (site := self.enrolled.get(peer.cid)) is not None and granted is not None:
-            granted = build_announced_permissions(site.name, granted)
-        if extensions.payload_limit_bytes:
-            self.payload_limits.add(peer.cid, announced_bytes=limits.max_payload_bytes)
-        info = encode_connect_info(
-            self.server,
-            cluster=self.cluster(),
-            client_id=peer.cid,
-            account=account.name,
-            is_system=account.is_system,
-            time_ns=WALL_CLOCK.readings_ns()[0] if extensions.sends_status else 0,
-            permissions=granted,
-            takes_status=extensions.sends_status,
-            payload_limit_bytes=limits.max_payload_bytes if extensions.payload_limit_bytes else 0,
-            site_template=None if site is None else _build_template(self.policy, site),
-        )
-        return replace(
-            self.initial_handover(peer.cid, websocket=peer.websocket),
-            account=self._numbers.number(account.name),
-            permissions=self._permission_cache.get(leaf.effective()),
-            options=ProtocolOptions(headers=connect.headers and self.directory.headers_supported),
-            payload_max=payload_limit(limits.max_payload_bytes),
-            subs_max=subscription_limit(limits.max_subscriptions),
-            rate_limits=rate_limits(authorized),
-            publisher=encode_login(authorized) + VIA_LEAFNODE if site is None else encode_site(site.name),
-            first_pong_info=info,
-            system=account.is_system,
-            auth_timeout_ns=None,
-            kind="leaf_hub" if peer.spoke else "leaf_spoke",
-            leaf=describe_accepted(peer, extensions, site="" if site is None else site.name),
-            remote=RemoteServer(
-                peer.remote_name,
-                connect.traces,
-                metadata=peer.metadata.with_authorization(authorized).encode(),
-                returns_deliveries=extensions.returns_deliveries,
-            ),
-        )

@@ -7,7 +7,7 @@ itself (`docs/design/messages.md#connections`).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
@@ -24,6 +24,8 @@ from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
     from natsfleet.shared.net.layered_stream import LayeredStream
+
+LOW_MEMORY: Final = f"{errors.MAXIMUM_CONNECTIONS_EXCEEDED}: the server is low on memory"
 
 
 class Detachable(Protocol):
@@ -54,6 +56,7 @@ class ClientSetup:
         "_log",
         "_ring",
         "leafnodes",
+        "low_memory_limit",
         "on_handshake_failed",
         "on_refused",
         "pinned_certs",
@@ -68,6 +71,8 @@ class ClientSetup:
         """Counts a failed TLS handshake."""
         self.pinned_certs: Mapping[ListenerKind, tuple[str, ...]] = {}
         """The current pins, which a reload may have changed since a handshake began."""
+        self.low_memory_limit: int | None = None
+        """The most clients that the router may have while the node is low on memory."""
         self._ring = ring
         self._engine = engine
         self._connect_handler = connect_handler
@@ -165,6 +170,9 @@ class ClientSetup:
             self._engine.close(
                 client.cid, CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, errors.MAXIMUM_CONNECTIONS_EXCEEDED
             )
+        elif self.low_memory_limit is not None and self._engine.totals().conns > self.low_memory_limit:
+            self._log.error(f"{client.log_prefix} - {LOW_MEMORY}")
+            self._engine.close(client.cid, CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, LOW_MEMORY)
 
     def _is_over_limit(self) -> bool:
         """Count one more client. Ask the engine only near the limit, because that waits for the forwarding thread."""

@@ -10,14 +10,18 @@ import trio
 from natsfleet.router.listeners.client_listeners import ClientListeners
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.net.tls import send_all
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.role_link.console import LINE_BYTES_MAX, NEEDS_HTTPS, TIMEOUT_S, Verdict, Visitor, is_loopback
 from natsfleet.shared.telemetry.boundary import Boundary
 from natsfleet.shared.telemetry.log import Logger
+from natsfleet.shared.wire.times import SECOND_NS
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
 def why_unreachable(visitor: Visitor, options: Options) -> str:
     """Return why a client in the visitor's place could not use the client port, or an empty string."""
+    if 0 < visitor.certificate_end_s < WALL_CLOCK.login_time_ns() // SECOND_NS:
+        return "the client certificate has expired"
     if visitor.is_local:
         return ""
     is_on_loopback = visitor.is_address_known and is_loopback(visitor.ip)

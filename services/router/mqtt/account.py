@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -13,11 +12,11 @@ from natsfleet.router.mqtt.client import Client
 from natsfleet.router.mqtt.clock import ClockCheck
 from natsfleet.router.mqtt.consumers import Consumers
 from natsfleet.router.mqtt.ownership import Ownership, SessionLocks
-from natsfleet.router.mqtt.records import State
 from natsfleet.router.mqtt.settings import Settings
 from natsfleet.router.mqtt.store import SessionStore
 from natsfleet.router.mqtt.streams import open_streams
 from natsfleet.router.mqtt.sweeper import Sweeper
+from natsfleet.router.mqtt.wills import Attempt, WillPublisher
 from natsfleet.shared.engine.native import MqttEngine
 from natsfleet.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from natsfleet.shared.telemetry.log import Logger
@@ -43,7 +42,7 @@ class Account:
         name: str,
         router_id: str,
         settings: Settings,
-        publish_will: Callable[[State], Awaitable[None]],
+        attempt_will: Attempt,
         log: Logger,
     ) -> None:
         engine.open_store(number, api_prefix=settings.api_prefix, domain="")
@@ -54,11 +53,17 @@ class Account:
         self.store = SessionStore(self.client)
         self.consumers = Consumers(self.client, self.store)
         self.locks = SessionLocks()
-        self.ownership = Ownership(
-            self.client, self.store, self.consumers, router_id=router_id, publish_will=publish_will
-        )
+        self.wills = WillPublisher(self.client, self.store, attempt_will, on_error=self._warn, log=log)
+        self.ownership = Ownership(self.client, self.store, self.consumers, router_id=router_id, wills=self.wills)
         self.sweeper = Sweeper(
-            self.client, self.store, self.ownership, self.locks, router_id=router_id, on_error=self._warn, log=log
+            self.client,
+            self.store,
+            self.ownership,
+            self.locks,
+            wills=self.wills,
+            router_id=router_id,
+            on_error=self._warn,
+            log=log,
         )
         self.clock = ClockCheck(engine, self.client, self.sweeper, account=name)
         self._engine = engine

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias, assert_never
 
 import trio
@@ -17,6 +18,7 @@ from natsfleet.router.mqtt.ownership import Lease, wall_ms
 from natsfleet.router.mqtt.records import digest
 from natsfleet.router.mqtt.store import IN_FLIGHT
 from natsfleet.router.mqtt.subscriptions import SessionSubscriptions
+from natsfleet.router.mqtt.wills import list_pauses_s
 from natsfleet.shared.engine.mqtt import (
     MemberRightsChanged,
     MembersRequested,
@@ -31,12 +33,14 @@ from natsfleet.shared.engine.mqtt import (
     UnsubscribeReceived,
 )
 from natsfleet.shared.engine.native import ForwardingEngine, MqttEngine
-from natsfleet.shared.telemetry.boundary import report_internal_error
+from natsfleet.shared.telemetry.boundary import Boundary, report_internal_error
 from natsfleet.shared.telemetry.log import About, Logger
 from natsfleet.shared.wire.close_reasons import CloseReason
 from natsfleet.shared.wire.quote import quote
 
 RELEASE_PAUSE_S: Final = 1.0
+WILL_PAUSE_MAX_S: Final = 5.0
+"""While a will waits, the client cannot publish on its topic, so its attempts are more frequent."""
 UNCLAIMED_S: Final = 60.0
 """How long a client stays connected if JetStream was too full to store its claim. It then connects again."""
 
@@ -71,6 +75,7 @@ class Connection:
         "_lease",
         "_steps",
         "_subscriptions",
+        "_will_retries",
         "account",
     )
 
@@ -84,6 +89,7 @@ class Connection:
         self._lease: Lease | None = None
         self._subscriptions: SessionSubscriptions | None = None
         self._is_evicted = False
+        self._will_retries: trio.CancelScope | None = None
 
     def handle(self, step: Step) -> None:
         """Handle a step after those before it."""
@@ -193,7 +199,26 @@ class Connection:
                 for each in subscriptions.entries()
             ],
         )
+        if lease.state.waiting_wills:
+            self._announce_wills(lease)
+            self._will_retries = trio.CancelScope()
+            self._context.nursery.start_soon(self._repeat_wills, lease, self._will_retries, name="waiting MQTT wills")
         self._context.mqtt.start_session(self._cid, start)
+
+    def _announce_wills(self, lease: Lease) -> None:
+        self._context.mqtt.set_waiting_wills(self._cid, [will.packet for will in lease.state.waiting_wills])
+
+    async def _repeat_wills(self, lease: Lease, scope: trio.CancelScope) -> None:
+        """Only the release stores the outcome, because a new state would fence the connection's own writes."""
+        pauses_s = list_pauses_s()
+        with scope, Boundary(self._context.log, "a waiting MQTT will"):
+            while lease.state.waiting_wills:
+                await trio.sleep(min(next(pauses_s), WILL_PAUSE_MAX_S))
+                with suppress(StoreError):
+                    waiting = await self.account.wills.repeat(lease.state.waiting_wills)
+                    if not scope.cancel_called:
+                        lease.state = replace(lease.state, waiting_wills=waiting)
+                        self._announce_wills(lease)
 
     async def _close_unclaimed(self) -> None:
         await trio.sleep(UNCLAIMED_S)
@@ -201,6 +226,8 @@ class Connection:
 
     async def _end(self, ended: SessionEnded) -> None:
         self._subscriptions = None
+        if self._will_retries is not None:
+            self._will_retries.cancel()
         if ended.failure:
             self.account.distrust_streams()
         try:
@@ -220,6 +247,7 @@ class Connection:
         while prefix == self.account.store.prefix:
             try:
                 self.account.sweeper.schedule(self._key, await self.account.ownership.release(lease))
+                self._log_waiting_wills(lease)
             except ConflictError:
                 pass
             except StoreError as error:
@@ -232,3 +260,8 @@ class Connection:
                     await trio.sleep(RELEASE_PAUSE_S)
                     continue
             return
+
+    def _log_waiting_wills(self, lease: Lease) -> None:
+        if count := len(lease.state.waiting_wills):
+            text = f"Wills that wait for a stream which is full or offline: {count}"
+            self._context.log.warn(f"{self._label} - {text}", About(self.account.name))

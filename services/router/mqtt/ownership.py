@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
@@ -17,6 +16,7 @@ from natsfleet.router.mqtt.client import Client, ConflictError
 from natsfleet.router.mqtt.consumers import Consumers
 from natsfleet.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
 from natsfleet.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
+from natsfleet.router.mqtt.wills import WILLS_MAX, WillPublisher
 from natsfleet.shared.engine.mqtt import SessionRequest
 from natsfleet.shared.process.ticks import deadline_after
 from natsfleet.shared.process.wall_clock import WALL_CLOCK
@@ -24,6 +24,8 @@ from natsfleet.shared.process.wall_clock import WALL_CLOCK
 CLAIM_ATTEMPTS: Final = 10
 NEW_SESSIONS_MIN: Final = 8
 """After so many unknown client IDs in a row, a claim assumes another one. A wrong guess costs one write."""
+WAITING_WILL_BYTES: Final = 256
+"""Room for what a record gains when its will has to wait."""
 EVICTION_TIMEOUT_S: Final = 1.0
 """Wait for the router that has the session. If it does not respond, the claim fences it."""
 
@@ -138,13 +140,13 @@ class Ownership:
         consumers: Consumers,
         *,
         router_id: str,
-        publish_will: Callable[[State], Awaitable[None]],
+        wills: WillPublisher,
     ) -> None:
         self._client = client
         self._store = store
         self._consumers = consumers
         self._router_id = router_id
-        self._publish_will = publish_will
+        self._wills = wills
         self._new_sessions = 0
 
     async def claim(self, key: str, request: SessionRequest) -> Claim:
@@ -172,6 +174,9 @@ class Ownership:
         old = old and _closed(old)
         now_ms = _now_for(old) if old else 0
         resumed = None if old is None or request.clean_start or old.is_expired(now_ms) else old
+        if old is not None and old.will and (resumed is None or old.is_will_due(now_ms)):
+            old = old.with_will_due()
+        waiting = old.waiting_wills if old else ()
         state = State(
             format=FORMAT,
             client_id=request.client_id,
@@ -181,9 +186,10 @@ class Ownership:
             will=request.will,
             will_id=secrets.randbits(63) if request.will else 0,
             will_delay_s=request.will_delay_s,
+            waiting_wills=waiting,
         )
         lease = Lease(key=key, seq=seq, state=state, has_details=old is not None)
-        self._store.check_size(msgspec.json.encode(state))
+        self._check_room(state)
         try:
             await self._save(lease)
         except RejectedError as error:
@@ -191,9 +197,17 @@ class Ownership:
                 raise
             # If JetStream is full, it may be this client's messages that fill it.
             return Claim(lease, is_resumed=True, rejection=str(error))
-        if old is not None and old.will and (resumed is None or old.is_will_due(now_ms)):
-            await self._publish_will(old)
+        lease.state = replace(state, waiting_wills=await self._wills.publish(waiting))
+        if lease.state != state:
+            with suppress(RejectedError):  # The release stores it too.
+                await self._save(lease)
         return Claim(lease, is_resumed=resumed is not None)
+
+    def _check_room(self, state: State) -> None:
+        """Raise RejectedError unless the record can keep the connection's will until a stream has it."""
+        if state.will and len(state.waiting_wills) >= WILLS_MAX:
+            raise RejectedError(f"{WILLS_MAX} wills of this client ID wait for a stream that is full or offline")
+        self._store.check_size(msgspec.json.encode(state) + bytes(WAITING_WILL_BYTES if state.will else 0))
 
     async def load_subscriptions(self, lease: Lease) -> SubscriptionList:
         """Return the session's subscriptions, and remove those that an earlier session of the client ID left."""
@@ -211,7 +225,8 @@ class Ownership:
         if state is None or state.owner != owner:
             return None
         now_ms = _now_for(state)
-        if not (owner or _is_stamped_early(state) or state.is_will_due(now_ms) or state.is_expired(now_ms)):
+        must_end = state.is_expired(now_ms) and not state.only_keeps_wills
+        if not (owner or _is_stamped_early(state) or state.is_will_due(now_ms) or must_end):
             return NotDue(find_deadline(state))
         state = replace(_closed(state), owner=self._router_id)
         return Lease(key=key, seq=record.seq, state=state, has_details=True)
@@ -223,17 +238,19 @@ class Ownership:
         if lease.state.is_will_due(now_ms) or (is_expired and lease.has_details):
             await self._save(lease)  # fails unless this router still owns the session
         if lease.state.is_will_due(now_ms):
-            await self._publish_will(lease.state)
-            lease.state = replace(lease.state, will=b"", will_id=0)
-        if not is_expired:
-            await self._store.replace(
-                STATE + lease.key, msgspec.json.encode(replace(lease.state, owner="")), seq=lease.seq
-            )
-            return find_deadline(lease.state)
-        if lease.has_details:
-            await self._delete_details(lease, await self._read_subscriptions(lease))
-        await self._store.replace(STATE + lease.key, b"", seq=lease.seq)
-        return None
+            lease.state = lease.state.with_will_due()
+            lease.state = replace(lease.state, waiting_wills=await self._wills.publish(lease.state.waiting_wills))
+        released = replace(lease.state, owner="")
+        if is_expired:
+            if lease.has_details:
+                await self._delete_details(lease, await self._read_subscriptions(lease))
+            released = replace(released, expiry_s=0)
+        is_deleted = is_expired and not released.waiting_wills
+        await self._store.replace(
+            STATE + lease.key, b"" if is_deleted else msgspec.json.encode(released), seq=lease.seq
+        )
+        self._wills.note_state(lease.key, released)
+        return None if is_expired else find_deadline(released)
 
     async def _save(self, lease: Lease) -> None:
         lease.seq = await self._store.replace(STATE + lease.key, msgspec.json.encode(lease.state), seq=lease.seq)

@@ -6,6 +6,7 @@ import hashlib
 from typing import Annotated, Final, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from natsfleet.router.jetstream.client import StoreError
 from natsfleet.shared.engine.mqtt import Grant
@@ -40,6 +41,19 @@ class Subscription(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return Grant(self.number, self.consumer)
 
 
+class WaitingWill(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A will that was due, and that its subscribers or a stream of the user have yet to get.
+
+    `accounts` are those whose stream has it, and `is_at_hub` says that the streams of the hub have it.
+    """
+
+    packet: bytes
+    id: _Uint63
+    is_published: bool = False
+    accounts: tuple[str, ...] = ()
+    is_at_hub: bool = False
+
+
 class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Who has a session, and what is due once its connection has closed. Times are Unix milliseconds.
 
@@ -56,10 +70,24 @@ class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
     will: bytes = b""
     will_id: _Uint63 = 0
     will_delay_s: Uint32 = 0
+    waiting_wills: tuple[WaitingWill, ...] = ()
+    """Those of this and of earlier sessions of the client ID, the oldest first."""
+
+    @property
+    def only_keeps_wills(self) -> bool:
+        """Whether the session has ended, and its record remains for the wills that wait."""
+        return bool(self.waiting_wills) and not (self.owner or self.expiry_s or self.will)
+
+    def with_will_due(self) -> State:
+        """Return the state in which the will waits behind the earlier ones."""
+        waiting = (*self.waiting_wills, WaitingWill(packet=self.will, id=self.will_id))
+        return replace(self, will=b"", will_id=0, waiting_wills=waiting)
 
     @property
     def due_ms(self) -> int | None:
         """When the will or the expiry of a closed session is due, whichever is first."""
+        if self.only_keeps_wills:
+            return None
         delay_s = min(self.expiry_s, self.will_delay_s) if self.will else self.expiry_s
         return None if delay_s == NEVER_EXPIRES else self.closed_ms + delay_s * 1000
 

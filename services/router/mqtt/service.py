@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 from msgspec import Struct
+from msgspec.structs import replace
 
 from natsfleet.router.jetstream.client import StoreError
 from natsfleet.router.lifecycle.core import RouterCore
@@ -19,17 +20,18 @@ from natsfleet.router.mqtt.clock import share_wall_clock
 from natsfleet.router.mqtt.connection import Connection, ConsumerDeleted, Context
 from natsfleet.router.mqtt.consumers import SHARED_PREFIX, session_of
 from natsfleet.router.mqtt.ownership import router_subject
-from natsfleet.router.mqtt.records import State
+from natsfleet.router.mqtt.records import WaitingWill
 from natsfleet.router.mqtt.settings import compile_settings
 from natsfleet.router.mqtt.streams import MESSAGES, STREAMS, has_streams
 from natsfleet.shared.config.options.listeners import MqttOptions
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.engine.events import Delivery, MqttStep
 from natsfleet.shared.engine.messages import Message
-from natsfleet.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
+from natsfleet.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested, WillProgress
 from natsfleet.shared.engine.native import MqttEngine
 from natsfleet.shared.net.replies import PendingRequests
 from natsfleet.shared.telemetry.boundary import Boundary
+from natsfleet.shared.telemetry.log import About
 from natsfleet.shared.wire.close_reasons import CloseReason
 from natsfleet.shared.wire.quote import quote
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -64,7 +66,7 @@ class MqttService:
         self._accounts: dict[int, Account] = {}
         self._account_scopes: dict[int, trio.CancelScope] = {}
         self._connections: dict[int, Connection] = {}
-        self._wills = PendingRequests[str]()
+        self._wills = PendingRequests[SessionEnded]()
         self._context = Context(
             engine=core.engine,
             mqtt=self._engine,
@@ -105,7 +107,7 @@ class MqttService:
     def on_event(self, step: MqttStep) -> None:
         cid, event = step.cid, step.event
         if isinstance(event, SessionEnded):
-            self._wills.deliver(cid, event.failure)  # a will is published as a session that has no connection
+            self._wills.deliver(cid, event)  # a will is published as a session that has no connection
         elif isinstance(event, SessionRequested):
             account = self._accounts.get(event.account) or self._add_account(event.account)
             self._connections[cid] = Connection(self._context, account, cid=cid, client_id=event.request.client_id)
@@ -146,7 +148,7 @@ class MqttService:
             name=name,
             router_id=self._router_id,
             settings=compile_settings(self._options, account=name),
-            publish_will=partial(self._publish_will, number),
+            attempt_will=partial(self._attempt_will, number),
             log=self._core.log,
         )
         for tag, subject in zip(self._by_tag, self._handlers, strict=True):
@@ -163,6 +165,7 @@ class MqttService:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(account.sweeper.follow, is_needed, name="MQTT sessions")
                 nursery.start_soon(account.sweeper.run_timers, name="MQTT wills and expiry")
+                nursery.start_soon(account.wills.run, name="waiting MQTT wills")
                 nursery.start_soon(account.clock.follow, name="MQTT clock check")
 
     def _has_account(self, name: str) -> bool:
@@ -215,13 +218,21 @@ class MqttService:
             share_wall_clock(self._engine)
             await trio.sleep(CLOCK_INTERVAL_S)
 
-    async def _publish_will(self, account: int, state: State) -> None:
+    async def _attempt_will(self, account: int, will: WaitingWill, wait_ns: int) -> WaitingWill | None:
+        numbers = self._core.numbers
+        stored = [numbers.number(name) for name in will.accounts if self._has_account(name)]
+        before = WillProgress(will.is_published, is_stored=False, accounts=stored, is_at_hub=will.is_at_hub)
         cid = self._core.engine.next_cid()
         with self._wills.expect(cid) as outcome:
-            self._engine.publish_will(cid, account=account, will_id=state.will_id, will=state.will)
-            failure = await outcome.next()
-        if failure:
-            self._core.log.error(f"Cannot publish the will of MQTT client {quote(state.client_id)}: {failure}")
+            self._engine.publish_will(cid, account, will.id, will.packet, before, wait_ns)
+            ended = await outcome.next()
+        after = ended.will or before
+        if after.is_published and after.is_stored:
+            if ended.failure:
+                self._core.log.error(f"Cannot publish an MQTT will: {ended.failure}", About(numbers.name(account)))
+            return None
+        names = tuple(numbers.name(number) for number in after.accounts)
+        return replace(will, is_published=after.is_published, accounts=names, is_at_hub=after.is_at_hub)
 
     def _on_eviction(self, account: Account, request: Delivery) -> None:
         async def release() -> None:

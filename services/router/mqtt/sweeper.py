@@ -17,6 +17,7 @@ from natsfleet.router.mqtt.client import Client, ConflictError
 from natsfleet.router.mqtt.ownership import NotDue, Ownership, SessionLocks, find_deadline, router_subject
 from natsfleet.router.mqtt.records import State, decode_record
 from natsfleet.router.mqtt.store import STATE, SessionStore
+from natsfleet.router.mqtt.wills import WillPublisher
 from natsfleet.shared.telemetry.boundary import Boundary, report_internal_error
 from natsfleet.shared.telemetry.log import Logger
 
@@ -52,6 +53,7 @@ class Sweeper:
         ownership: Ownership,
         locks: SessionLocks,
         *,
+        wills: WillPublisher,
         router_id: str,
         on_error: Callable[[StoreError], None],
         log: Logger,
@@ -60,6 +62,7 @@ class Sweeper:
         self._store = store
         self._ownership = ownership
         self._locks = locks
+        self._wills = wills
         self._router_id = router_id
         self._on_error = on_error
         self._log = log
@@ -131,6 +134,7 @@ class Sweeper:
         except StoreError as error:
             self._on_error(error)
             return
+        self._wills.note_state(key, state)
         if (state is None or state.owner != self._router_id) and (holder := self._locks.holder(key)) is not None:
             holder.on_replaced(record.seq)
         if state is not None and state.owner:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, ClassVar, TypeAlias
@@ -20,6 +19,7 @@ from natsfleet.router.ocsp.stapler import Stapler
 from natsfleet.shared.config.options.tls import OcspCacheOptions, OcspPeerOptions, TlsOptions
 from natsfleet.shared.engine.native import ForwardingEngine, TlsError, TlsServer, TlsSession
 from natsfleet.shared.net.tls import LinkKind, TlsHandshakeError
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError
 
@@ -159,7 +159,7 @@ class OcspChecks:
         """Return when a connected peer is due again, or None to close it. A responder's outage closes nobody."""
         current = [options for kind, options in self._peer_checks if kind == peer.kind]
         if not current:  # A reload has turned the checks off.
-            return time.time_ns() + RETRY_NS
+            return WALL_CLOCK.login_time_ns() + RETRY_NS
         findings = await self._check_chain(peer if peer.options in current else peer._replace(options=current[0]))
         for link, finding in findings:
             if finding.reason and finding.until_ns is not None:
@@ -231,7 +231,7 @@ class OcspChecks:
 
 def _find_due_ns(findings: Sequence[tuple[ChainLink, Finding]]) -> int:
     """Return when the first of a chain's responses expires."""
-    return min(finding.until_ns or time.time_ns() + RETRY_NS for _, finding in findings)
+    return min(finding.until_ns or WALL_CLOCK.login_time_ns() + RETRY_NS for _, finding in findings)
 
 
 def _first_link(kind: LinkKind, chain: Sequence[bytes]) -> ChainLink:
@@ -243,7 +243,7 @@ def _first_link(kind: LinkKind, chain: Sequence[bytes]) -> ChainLink:
 def _check_staple(kind: LinkKind, chain: Sequence[bytes], staple: bytes, *, own: StapleSettings) -> None:
     if not staple:
         raise OcspError(f"{kind} peer missing OCSP Staple")
-    link, now_ns = _first_link(kind, chain), time.time_ns()
+    link, now_ns = _first_link(kind, chain), WALL_CLOCK.login_time_ns()
     try:
         response = link.verify(staple, now_ns=now_ns)
     except OcspError as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -13,6 +12,7 @@ from natsfleet.router.ocsp.cache import ResponseCache
 from natsfleet.router.ocsp.responders import Responders
 from natsfleet.router.ocsp.responses import ChainLink, DelegationError, OcspError, Response
 from natsfleet.shared.config.options.tls import OcspPeerOptions
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.log import Logger
 
 
@@ -51,7 +51,7 @@ class PeerChecker:
 
     async def _find_problem(self, link: ChainLink, options: OcspPeerOptions, urls: Sequence[str]) -> Finding:
         subject, cached = link.info.subject, self._cached(link)
-        if cached is not None and cached.is_current(options, now_ns=time.time_ns()):
+        if cached is not None and cached.is_current(options, now_ns=WALL_CLOCK.login_time_ns()):
             self.cache.count(is_hit=True)
             return Finding(self._status_problem(cached, options, subject), cached.current_until_ns(options))
         self.cache.count(is_hit=False)
@@ -61,23 +61,23 @@ class PeerChecker:
             self._log.warn(f"Attempt to obtain OCSP response from CA responder for [{subject}] failed: {der}")
             return Finding(self._unreachable_problem(cached, options, subject))
         try:
-            response = link.verify(der, now_ns=time.time_ns())
+            response = link.verify(der, now_ns=WALL_CLOCK.login_time_ns())
         except DelegationError as error:
             self._log.warn(f"Invalid OCSP response delegation: {subject}: {error}")
             return Finding(f"Invalid OCSP response delegation: {subject}")
         except OcspError as error:
             self._log.error(f"Could not parse OCSP CA response for [{subject}]: {error}")
             return Finding("Failed OCSP response parse")
-        if not response.is_current(options, now_ns=time.time_ns()):
+        if not response.is_current(options, now_ns=WALL_CLOCK.login_time_ns()):
             self._log.warn(f"New OCSP CA response obtained for [{subject}] but not current")
             return Finding("OCSP response not in effectivity window")
-        self.cache.put(link.info, response, now_ns=time.time_ns())
+        self.cache.put(link.info, response, now_ns=WALL_CLOCK.login_time_ns())
         return Finding(self._status_problem(response, options, subject), response.current_until_ns(options))
 
     def _cached(self, link: ChainLink) -> Response | None:
         if (der := self.cache.get(link.info.fingerprint)) is not None:
             with suppress(OcspError):
-                return link.verify(der, now_ns=time.time_ns())
+                return link.verify(der, now_ns=WALL_CLOCK.login_time_ns())
         return None
 
     def _status_problem(self, response: Response, options: OcspPeerOptions, subject: str) -> str:

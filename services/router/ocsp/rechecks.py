@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, NamedTuple
 
@@ -12,6 +11,7 @@ from natsfleet.shared.config.options.tls import OcspPeerOptions
 from natsfleet.shared.config.units import SECOND
 from natsfleet.shared.engine.native import ForwardingEngine
 from natsfleet.shared.net.tls import LinkKind
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.boundary import Boundary
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire.close_reasons import CloseReason
@@ -54,16 +54,16 @@ class Rechecks:
 
     def add(self, peer: Peer, *, due_ns: int) -> None:
         """Note a peer whose handshake has succeeded."""
-        self._peers[peer] = _Times(admitted_ns=time.time_ns(), due_ns=due_ns)
+        self._peers[peer] = _Times(admitted_ns=WALL_CLOCK.login_time_ns(), due_ns=due_ns)
         self._has_peers.set()
 
     async def run(self) -> None:
         """Check the peers that are due, and forget those that have left, until cancelled."""
         await self._has_peers.wait()
-        pruned_ns = time.time_ns()
+        pruned_ns = WALL_CLOCK.login_time_ns()
         while True:
             await trio.sleep(LOOK_INTERVAL_S + len(self._peers) / PEERS_PER_SECOND)
-            now_ns = time.time_ns()
+            now_ns = WALL_CLOCK.login_time_ns()
             if now_ns - pruned_ns >= PRUNE_INTERVAL_NS or any(times.due_ns < now_ns for times in self._peers.values()):
                 pruned_ns = now_ns
                 await self._check_due_peers(now_ns)
@@ -84,7 +84,7 @@ class Rechecks:
     async def _check_each(self, peers: Iterator[Peer], connected: dict[bytes, list[int]]) -> None:
         for peer in peers:
             await trio.lowlevel.checkpoint()
-            due_ns: int | None = time.time_ns() + RETRY_NS
+            due_ns: int | None = WALL_CLOCK.login_time_ns() + RETRY_NS
             with Boundary(self._log, "the OCSP check of a connected peer"):
                 due_ns = await self._check(peer)
             if due_ns is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
@@ -16,6 +15,7 @@ from natsfleet.router.ocsp.responses import ChainLink, OcspError, Response
 from natsfleet.router.ocsp.settings import StapleSettings
 from natsfleet.shared.config.units import SECOND
 from natsfleet.shared.files.atomic_write import write_atomically
+from natsfleet.shared.process.wall_clock import WALL_CLOCK
 from natsfleet.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire.times import format_go_duration, rfc3339
@@ -80,7 +80,7 @@ class Stapler:
             return RETRY_NS
         if response.next_update_ns is None:
             return REFRESH_MAX_NS
-        return min(max((response.next_update_ns - time.time_ns()) // 2, REFRESH_MIN_NS), REFRESH_MAX_NS)
+        return min(max((response.next_update_ns - WALL_CLOCK.login_time_ns()) // 2, REFRESH_MIN_NS), REFRESH_MAX_NS)
 
     async def _wait(self) -> None:
         with trio.move_on_after(self._delay_ns() / 1e9):
@@ -130,15 +130,15 @@ class Stapler:
         raise OcspError(f"exhausted ocsp servers: {'; '.join(failures)}" if failures else "no available ocsp servers")
 
     def _verify(self, der: bytes) -> Response:
-        response = self._link.verify(der, now_ns=time.time_ns())
+        response = self._link.verify(der, now_ns=WALL_CLOCK.login_time_ns())
         if not self._is_current(response):
-            start, now = rfc3339(response.this_update_ns), rfc3339(time.time_ns())
+            start, now = rfc3339(response.this_update_ns), rfc3339(WALL_CLOCK.login_time_ns())
             end = "further notice" if response.next_update_ns is None else rfc3339(response.next_update_ns)
             raise OcspError(f"the response is valid from {start} until {end}, and this server's time is {now}")
         return response
 
     def _is_current(self, response: Response) -> bool:
-        now_ns = time.time_ns()
+        now_ns = WALL_CLOCK.login_time_ns()
         start_ns = response.this_update_ns - self._settings.clock_skew_ns
         return start_ns <= now_ns <= (response.next_update_ns or now_ns)
 

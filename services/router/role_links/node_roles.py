@@ -12,7 +12,7 @@ from natsfleet.router.role_links.links import RoleLinks
 from natsfleet.router.system.service import SystemService
 from natsfleet.shared.cluster.advertised import AdvertisedCluster
 from natsfleet.shared.config.options.node import Options, needs_resolver_role
-from natsfleet.shared.engine.native import ForwardingEngine
+from natsfleet.shared.engine.native import ForwardingEngine, set_certificate_time
 from natsfleet.shared.process.control import ControlChannel
 from natsfleet.shared.process.role_plan import ROUTER_ROLE, RolePlan
 from natsfleet.shared.process.wall_clock import WALL_CLOCK
@@ -59,7 +59,7 @@ class NodeRoles:
             from natsfleet.router.role_links.jetstream_link import JetStreamLink
 
             self._jetstream = JetStreamLink(engine, routes=self._routes, on_deferral=self._defer)
-            self._jetstream.on_cluster_time = self._hear_cluster_time
+            self._jetstream.on_cluster_time = self.hear_cluster_time
             self.links.handlers["jetstream"] = self._jetstream
         if plan.is_separate and needs_resolver_role(plan.options) and channel is not None:
             from natsfleet.shared.accounts.jwt_relay import AccountRelay
@@ -74,7 +74,7 @@ class NodeRoles:
 
         self._siblings = Siblings(self._engine, report=system.report, on_cluster=on_cluster, log=self._log)
         self._siblings.on_api_forwarding = self.on_api_forwarding
-        self._siblings.on_cluster_time = self._hear_cluster_time
+        self._siblings.on_cluster_time = self.hear_cluster_time
         self.links.handlers["sibling"] = self._siblings
         system.attach_siblings(self._siblings)
         if self._plan.router_number == 1:
@@ -146,8 +146,10 @@ class NodeRoles:
         if self._jetstream is not None:
             self._jetstream.ask_for_cluster_time()
 
-    def _hear_cluster_time(self, time_ns: int) -> None:
+    def hear_cluster_time(self, time_ns: int) -> None:
+        """Take the time with which the cluster overrules this node's clock. It is 0 if the cluster does not."""
         WALL_CLOCK.hear_cluster(time_ns)
+        set_certificate_time(time_ns)
         if time_ns:
             self._on_overruled()
         if self._siblings is not None and self._plan.router_number == 1:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from natsfleet.router.system.monitoring import Monitoring
     from natsfleet.router.system.sender import Sender
     from natsfleet.router.system.site_reporter import SiteReporter
+    from natsfleet.router.system.topology import Topology
 
 
 class LeafnodeReports:
@@ -54,10 +55,23 @@ class LeafnodeReports:
         if peer.solicited:
             self._flush()
 
-    def compare_sites(self, leafnodes: LeafConnectHandler) -> None:
-        """Start looking for the names of this hub's sites at the other nodes."""
-        from natsfleet.router.system.site_lists import SiteLists  # Lazy import: only a hub needs it.
+    def compare_sites(self, leafnodes: LeafConnectHandler, topology: Topology, *, has_peers: bool) -> None:
+        """Start looking for the names of this hub's sites at the other nodes, and refusing clones."""
+        # Lazy imports: only a hub needs them.
+        from natsfleet.router.system.clones import CloneGuard
+        from natsfleet.router.system.site_lists import SiteLists
 
+        guard = CloneGuard(
+            self._core,
+            leafnodes.registry,
+            leafnodes.duplicates,
+            peers=self._peers,
+            topology=topology,
+            nursery=self._nursery,
+        )
+        leafnodes.clones = guard
+        if has_peers:
+            guard.listen()
         self._nursery.start_soon(SiteLists(leafnodes, self._peers, self._core.log).run, name="leafnode names")
 
     def report_to_hub(self, hub: LeafPeer) -> None:

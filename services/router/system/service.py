@@ -233,7 +233,8 @@ class SystemService:
         leafnodes.connect_handler.on_connected = reports.on_connected
         leafnodes.on_status_wanted = reports.report_to_hub
         if LEAF_LISTENER in self._plan.sockets:
-            reports.compare_sites(leafnodes.connect_handler)
+            has_peers = enabled_cluster(self._options) is not None or self._options.gateway is not None
+            reports.compare_sites(leafnodes.connect_handler, self._topology, has_peers=has_peers)
 
     def on_handshake_failed(self, closed: ClosedConnection, is_harm: bool) -> None:
         """Publish the disconnect event for a client that closed before handover, and count it if it `is_harm`."""

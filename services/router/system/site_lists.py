@@ -79,3 +79,5 @@ class SiteLists:
             own = self._settled.get(site.name)
             if own is not None and own.server_id != site.server_id and self._is_connected(own):
                 self._leafnodes.duplicates.on_both_running(own.site, site, time.time())
+                if self._leafnodes.clones is not None:
+                    self._leafnodes.clones.on_both_admitted(own, site)

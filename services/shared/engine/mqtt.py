@@ -96,6 +96,19 @@ class MembersRequested(Struct, frozen=True):
     """The answer counts for the messages up to this stream sequence."""
 
 
+class WillProgress(Struct, frozen=True):
+    """How far the publication of a will has come."""
+
+    is_published: bool
+    """The subscribers have got it."""
+    is_stored: bool
+    """No stream of the user still has to store it."""
+    accounts: list[int]
+    """The IDs of the accounts whose stream has it."""
+    is_at_hub: bool
+    """The streams of the hub have it."""
+
+
 class SessionEnded(Struct, frozen=True):
     """The connection is closed, and its last writes to JetStream have ended."""
 
@@ -105,6 +118,8 @@ class SessionEnded(Struct, frozen=True):
     """A new session expiry interval from DISCONNECT."""
     failure: str
     """Why a request to JetStream failed, or empty."""
+    will: WillProgress | None
+    """The outcome, if the session has only published a will."""
 
 
 MqttEvent: TypeAlias = (

@@ -21,7 +21,7 @@ from natsfleet.shared.engine.handover import (
 )
 from natsfleet.shared.engine.long_steps import LongStep
 from natsfleet.shared.engine.messages import Message, Subscription
-from natsfleet.shared.engine.mqtt import Grant, MqttSettings, SessionStart
+from natsfleet.shared.engine.mqtt import Grant, MqttSettings, SessionStart, WillProgress
 from natsfleet.shared.engine.operations import ArchiveChunk, DataKey, Operation, PeerId, TierUsage
 from natsfleet.shared.engine.queries import Query
 from natsfleet.shared.engine.rule_specs import (
@@ -77,6 +77,7 @@ __all__ = [
     "is_reserved_subject",
     "join_entries",
     "profile_tick",
+    "set_certificate_time",
     "set_thread_name",
     "spki_sha256",
     "split_consumer",
@@ -184,6 +185,8 @@ class ForwardingEngine:
         """Starts or completes a gateway's switch to interest-only mode for an account."""
     def send_to_peer(self, cid: int, line: bytes) -> None:
         """Sends a protocol line to another server."""
+    def limit_clients(self, count: int | None, error: str) -> None:
+        """Has the engine's listeners refuse the clients beyond `count` with `error`. None ends that."""
     def measure_rtt(self, cid: int) -> None:
         """Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start."""
     def watch_input_lag(self, cid: int) -> None:
@@ -283,6 +286,8 @@ class ForwardingEngine:
         """Returns the IDs of all open clients, or of those in `account`."""
     def connections(self, cids: Sequence[int] | None = ...) -> list[ConnectionView]:
         """Returns all open clients, or those among `cids` that are still open."""
+    def leafnode(self, cid: int) -> ConnectionView | None:
+        """Returns a leafnode connection, or None if it has closed."""
     def routes(self) -> list[ConnectionView]:
         """Returns all route connections."""
     def raft_connections(self) -> list[ConnectionView]:
@@ -347,8 +352,12 @@ class MqttEngine:
         """Answers `MembersRequested` with the filters that each member may not read."""
     def list_accounts(self) -> list[int]:
         """Returns the accounts that have all MQTT streams in the JetStream that this router belongs to."""
-    def publish_will(self, cid: int, account: int, will_id: int, will: bytes) -> None:
-        """Publishes a will. `SessionEnded` reports the outcome under `cid`, which must be unused."""
+    def publish_will(
+        self, cid: int, account: int, will_id: int, will: bytes, progress: WillProgress, wait_ns: int
+    ) -> None:
+        """Publishes a will, or continues after `progress`. `SessionEnded` reports the outcome under `cid`, which must be unused."""
+    def set_waiting_wills(self, cid: int, wills: Sequence[bytes]) -> None:
+        """Keeps a client's messages with QoS 1 and 2 from overtaking these wills in a stream."""
     def resynchronize(self, account: int) -> None:
         """Has the account's sessions repeat what a change of stream leader may have lost."""
 
@@ -668,3 +677,6 @@ def set_thread_name(name: str) -> None:
 
 def spki_sha256(certificate_der: bytes) -> bytes | None:
     """Returns the SHA-256 of a certificate's SubjectPublicKeyInfo, or None if it cannot be parsed."""
+
+def set_certificate_time(time_ns: int) -> None:
+    """Has certificates expire by this present Unix time if the system's is earlier. 0 ends that."""

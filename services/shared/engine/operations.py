@@ -426,6 +426,12 @@ class SetMemoryLimits(Operation[None], frozen=True):
     index_bytes: int
 
 
+class SetLowMemory(Operation[None], frozen=True):
+    """Sets the streams that have a replica on a node which is low on memory. They refuse new subjects."""
+
+    groups: Sequence[int]
+
+
 Storage: TypeAlias = Literal["file", "memory"]
 """Storage type.
 

@@ -85,6 +85,28 @@ def _list_processes(supervisor_pid: int) -> list[int]:
         return [supervisor_pid, os.getpid()]
 
 
+def read_anonymous_bytes(supervisor_pid: int, *, is_exact: bool) -> int:
+    """Return the resident memory of a node's processes that no file backs, and that the kernel therefore cannot drop.
+
+    The roles share the pages that they have inherited from the supervisor. Only an exact result counts those once, and
+    it takes time in proportion to the memory.
+    """
+    total_bytes = 0
+    for pid in _list_processes(supervisor_pid):
+        exact_bytes = _read_size(f"/proc/{pid}/smaps_rollup", b"Pss_Anon:") if is_exact else 0
+        total_bytes += exact_bytes or _read_size(f"/proc/{pid}/status", b"RssAnon:")
+    return total_bytes
+
+
+def _read_size(path: str, label: bytes) -> int:
+    """Return the bytes in a line with a size in KiB, or 0 if the process has exited or the kernel has no such line."""
+    try:
+        with open(path, "rb") as lines:
+            return next((int(line.split()[1]) << 10 for line in lines if line.startswith(label)), 0)
+    except OSError:
+        return 0
+
+
 def core_count() -> int:
     return os.cpu_count() or 1
 

@@ -39,6 +39,15 @@ LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
 LEAFNODE_SITES: Final = f"{CLUSTER_PREFIX}LEAFNODES.SITES"
 """Each node's sites, among which the others look for the names of their own."""
 
+LEAFNODE_HOLDERS: Final = f"{CLUSTER_PREFIX}LEAFNODES.HOLDERS"
+"""Asks each node whether another server is connected to it under the name of one that is logging in."""
+
+LEAFNODE_CLONES: Final = f"{CLUSTER_PREFIX}LEAFNODES.CLONES"
+"""The ID of a server that has tried to log in while another one with its name was running."""
+
+CLOCKS: Final = f"{CLUSTER_PREFIX}CLOCKS"
+"""Each node's system time, for the nodes without JetStream."""
+
 SITES_CHANGED: Final = f"{CLUSTER_PREFIX}LEAFNODES.CHANGED"
 """The record of enrolled sites has changed."""
 

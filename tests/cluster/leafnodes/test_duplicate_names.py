@@ -15,6 +15,7 @@ from tests.kit.monitoring import get
 from tests.kit.servers import ServerKind, running_server
 
 FAST_PINGS = 'ping_interval: "500ms", ping_max: 2'
+REFUSAL = "Another server with this name is connected"
 WARNING = re.compile(r'\[WRN\].*Two leafnodes are named "shop" in account "APP"')
 
 
@@ -57,3 +58,43 @@ async def test_site_that_restarts_behind_a_dead_link_is_no_clone(fleet: Deployme
         fleet.start("shop", remote(listeners[node]))
         await consistently(is_unreported, for_s=4)
     assert await problems(fleet["n1"], "LeafnodeDuplicated") == []
+
+
+def configure_site(fleet: Deployment, store: str, *addresses: str) -> str:
+    urls = ", ".join(f'"nats://app:app@{address}"' for address in addresses)
+    return fleet.jetstream(store, "domain: shop") + f"leafnodes {{ remotes: [{{ urls: [{urls}] }}] }}"
+
+
+async def list_links(fleet: Deployment, node: str) -> list[int]:
+    """Return the remote port of each leafnode connection."""
+    return [leaf["port"] for leaf in (await get(fleet[node], "/leafz")).json().get("leafs") or ()]
+
+
+@pytest.mark.long
+async def test_clone_with_jetstream_is_refused_and_the_original_returns_behind_a_dead_link(fleet: Deployment) -> None:
+    listeners = start_hub(fleet)
+    await eventually(lambda: is_routed(fleet))
+    async with fault_proxy_to(int(listeners["n1"].rpartition(":")[2])) as cable:
+        fleet.start("shop", configure_site(fleet, "shop", f"127.0.0.1:{cable.port}"))
+        await eventually(lambda: list_links(fleet, "n1"))
+        original = await list_links(fleet, "n1")
+        config = configure_site(fleet, "clone", *listeners.values())
+        async with running_server(ServerKind.NATSFLEET, config=f"server_name: shop\n{config}") as clone:
+            for node in listeners:
+                await eventually(lambda node=node: REFUSAL in fleet[node].log_text(), what=f"{node} to refuse")
+            await eventually(lambda: WARNING.search(fleet["n1"].log_text()), within_s=20)
+            assert REFUSAL in clone.log_text()
+            assert (await list_links(fleet, "n1"), await list_links(fleet, "n2")) == (original, [])
+
+            async def has_returned() -> bool:
+                return "Leafnode connection created for account" in fleet["shop"].log_text()
+
+            cable.block(BlockedDirection.BOTH)
+            fleet.start("shop", configure_site(fleet, "shop", listeners["n2"]))
+            await eventually(has_returned, within_s=20)
+            assert await list_links(fleet, "n1") == []
+            assert "Leafnode connection created for account" not in clone.log_text()
+
+
+async def is_routed(fleet: Deployment) -> bool:
+    return bool((await get(fleet["n2"], "/routez")).json()["num_routes"])

@@ -13,6 +13,13 @@ use crate::subjects::permissions::Permissions;
 /// Maximum number of subscriptions listed in a close event.
 const CLOSED_SUBS_MAX: usize = 1024;
 
+/// A new client gets `error` if the router would have more than `count`.
+#[derive(Debug)]
+pub(super) struct ClientLimit {
+    count: u64,
+    error: String,
+}
+
 impl Engine {
     /// Registers a connection and returns its slot. Its account must be installed.
     pub fn open(&mut self, admission: Admission, now_ns: u64) -> u32 {
@@ -87,8 +94,16 @@ impl Engine {
         if self.conns.totals().conns > self.conns.settings().conns_max {
             let text = errors::MAXIMUM_CONNECTIONS_EXCEEDED;
             self.close_now(slot, CloseReason::MaximumConnectionsExceeded, Some(text), text);
+        } else if let Some(limit) = self.client_limit.as_ref().filter(|limit| self.conns.totals().conns > limit.count) {
+            let text = limit.error.clone();
+            self.close_now(slot, CloseReason::MaximumConnectionsExceeded, Some(&text), &text);
         }
         slot
+    }
+
+    /// Sets or ends a limit on the clients of the engine's listeners that applies beside `max_connections`.
+    pub fn limit_clients(&mut self, count: Option<u64>, error: String) {
+        self.client_limit = count.map(|count| ClientLimit { count, error });
     }
 
     /// Returns the connection in `slot`.

@@ -106,6 +106,11 @@ impl Engine {
         self.leafnodes.slots().filter_map(|&slot| self.conns.get(slot)).map(to_view).collect()
     }
 
+    /// Returns a view of the leafnode connection with this ID.
+    pub fn leafnode_view(&self, cid: u64) -> Option<ConnectionView> {
+        self.conns.get(self.conns.slot_of(cid)?).filter(|conn| conn.kind.is_leaf()).map(to_view)
+    }
+
     /// Returns views of all gateway connections.
     pub fn gateway_views(&self) -> Vec<ConnectionView> {
         let slots = self.gateways.outbound().iter().chain(self.gateways.inbound());

@@ -30,6 +30,19 @@ pub struct RequestedSubscription {
     pub is_shared: bool,
 }
 
+/// How far the publication of a will has come.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WillProgress {
+    /// The subscribers have got it.
+    pub is_published: bool,
+    /// No stream of the user still has to store it.
+    pub is_stored: bool,
+    /// The IDs of the accounts whose stream has it.
+    pub accounts: Vec<u32>,
+    /// The streams of the hub have it.
+    pub is_at_hub: bool,
+}
+
 /// A step of a session that needs the control plane. A request pauses the input until the control plane responds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MqttEvent {
@@ -77,6 +90,8 @@ pub enum MqttEvent {
         expiry_s: Option<u32>,
         /// Why a request to JetStream failed, or empty.
         failure: String,
+        /// The outcome, if the session has only published a will.
+        will: Option<WillProgress>,
     },
 }
 

@@ -11,5 +11,5 @@ pub(crate) mod session;
 mod settings;
 pub mod topic;
 
-pub use events::{MqttEvent, MqttTotals, RequestedSubscription, SessionRequest};
+pub use events::{MqttEvent, MqttTotals, RequestedSubscription, SessionRequest, WillProgress};
 pub use settings::{Grant, MqttSettings, SessionStart, StoreSettings, StoredSubscription};

@@ -9,6 +9,7 @@
 
 mod batch;
 mod certificate;
+mod clock;
 mod config;
 mod error;
 mod names;
@@ -21,6 +22,7 @@ mod x509;
 
 pub use batch::encrypt_batch;
 pub use certificate::CertificatePair;
+pub use clock::set_cluster_time;
 pub use config::{MinVersion, TlsClient, TlsClientSpec, TlsServer, TlsServerSpec};
 pub use error::{TlsConfigError, TlsError};
 pub use session::{TlsSession, BUFFER_BYTES_MAX, HANDSHAKE_BYTES_MAX, RECORD_PLAIN_BYTES_MAX};

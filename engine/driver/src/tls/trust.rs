@@ -65,6 +65,7 @@ impl TrustStore {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<Vec<Vec<u8>>, CertificateError> {
+        let now = super::clock::correct(now);
         if self.roots.is_empty() {
             return Err(rejection("no 'ca_file' is configured, and this system has no root certificates"));
         }

@@ -176,6 +176,10 @@ pub enum Operation {
         uncommitted_bytes: usize,
         index_bytes: usize,
     },
+    /// Sets the streams that have a replica on a node which is low on memory. They refuse new subjects.
+    SetLowMemory {
+        groups: Vec<u32>,
+    },
     /// Sets the sizes of streams by group, as their leaders have reported them. A stream without a size is removed.
     SetRemoteUsage {
         streams: BTreeMap<u32, Option<StreamUsage>>,

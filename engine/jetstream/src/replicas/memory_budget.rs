@@ -1,7 +1,7 @@
 //! Follows the memory that the streams on this node really take, and limits that of the memory streams. Quotas count only
 //! the sizes that the API reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_streams::api::LimitUse;
@@ -32,11 +32,21 @@ pub(crate) struct MemoryBudget {
     peak_bytes: u64,
     /// What was used when a refusal was logged, until the streams have shrunk by a tenth.
     reported_at: Option<u64>,
+    /// The streams that have a replica on a node which is low on memory.
+    low_groups: BTreeSet<u32>,
 }
 
 impl MemoryBudget {
     pub(crate) fn set_limit(&mut self, bytes_max: Option<u64>) {
         self.bytes_max = bytes_max;
+    }
+
+    pub(crate) fn set_low_groups(&mut self, groups: Vec<u32>) {
+        self.low_groups = groups.into_iter().collect();
+    }
+
+    pub(crate) fn is_low_for(&self, group: u32) -> bool {
+        self.low_groups.contains(&group)
     }
 
     /// Records what a stream's contents take now, and how many consumers it has.

@@ -22,6 +22,16 @@ const STORED_FACTOR_MAX: usize = 2;
 impl StreamWorker {
     pub(super) fn publish(&mut self, group: u32, batch: &[u8]) {
         let _step = Activity::Publish.enter_for(group);
+        if !self.replicas.memory.is_low_for(group) {
+            return self.publish_within_limits(group, batch);
+        }
+        let admitted = self.reject_new_subjects(group, batch);
+        if !admitted.is_empty() {
+            self.publish_within_limits(group, &admitted);
+        }
+    }
+
+    fn publish_within_limits(&mut self, group: u32, batch: &[u8]) {
         // Near a limit, each message is checked.
         let bytes = self.estimate_size(group, batch);
         let rejection = self.check_publish(group, bytes).or_else(|| self.check_in_flight(group, batch));

@@ -17,6 +17,7 @@ mod damage;
 mod file_checks;
 mod jobs;
 mod lifecycle;
+mod new_subjects;
 mod notes;
 mod opening;
 mod requests;

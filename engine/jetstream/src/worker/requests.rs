@@ -196,6 +196,7 @@ impl StreamWorker {
                 self.replicas.memory.set_limit(streams_bytes);
                 natsfleet_driver::allocator::fit_to_memory(cache_bytes);
             }
+            Operation::SetLowMemory { groups } => self.replicas.memory.set_low_groups(groups),
             Operation::SetRemoteUsage { streams } => {
                 streams.into_iter().for_each(|(group, usage)| self.replicas.set_remote_usage(group, usage))
             }

@@ -12,6 +12,7 @@ use natsfleet_streams::stream::InboundKind;
 
 use crate::replicas::replica::{Replica, ENTRY_BYTES_MAX};
 use crate::scheduler::{Event, Wait};
+use crate::worker::new_subjects::low_memory_error;
 use crate::worker::StreamWorker;
 
 /// Further messages wait while a stream has this much in entries that it has not applied.
@@ -101,13 +102,15 @@ impl StreamWorker {
     /// Passes deliveries to a mirror or source, as far as there is space for them.
     fn admit_sourced(&mut self, group: u32, batch: &[u8]) {
         let _step = Activity::Publish.enter_for(group);
-        let Some(error) = self.check_publish(group, batch.len() as u64) else {
+        let known_bytes = self.measure_known_subjects(group, batch);
+        let lack_of_memory = (known_bytes < batch.len()).then(low_memory_error);
+        let Some(error) = self.check_publish(group, batch.len() as u64).or(lack_of_memory) else {
             return self.propose_sourced(group, batch);
         };
         // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
         let mut end = 0;
         for record in records(batch).take_while(|_| !error.is(ErrorCode::StoreFailed)) {
-            if self.check_publish(group, (end + record.bytes()) as u64).is_some() {
+            if end >= known_bytes || self.check_publish(group, (end + record.bytes()) as u64).is_some() {
                 break;
             }
             end += record.bytes();

@@ -25,6 +25,16 @@ impl Publisher {
         messages.map(|message| self.stored_size(&message, store, config)).sum()
     }
 
+    /// Returns the subject after the stream's transform. One that chooses at random makes its first choice.
+    pub(crate) fn stored_subject(&self, subject: &[u8]) -> Vec<u8> {
+        let Some(transform) = self.transform.as_ref().filter(|transform| transform.matches(subject)) else {
+            return subject.to_vec();
+        };
+        let mut stored = Vec::new();
+        transform.apply(subject, &mut |_| 0, &mut stored);
+        stored
+    }
+
     fn stored_size(
         &self,
         message: &InboundMessage<'_>,

@@ -19,7 +19,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Estimates the memory that the subjects take.
-    pub(crate) fn subject_bytes(&self) -> u64 {
+    pub fn subject_bytes(&self) -> u64 {
         self.subjects.footprint_bytes() as u64
     }
 

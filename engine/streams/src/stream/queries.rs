@@ -119,6 +119,11 @@ impl<B: BlockStorage> Stream<B> {
         InboundMessages::new(batch).map(|message| self.publish_size(&message)).sum()
     }
 
+    /// Returns whether the stream has a message on the subject under which it would store a publish.
+    pub fn has_subject_of_publish(&self, subject: &[u8]) -> bool {
+        self.store().subject_by_name(&self.publisher.stored_subject(subject)).is_some()
+    }
+
     /// Like `batch_size`, for one publish. It includes a counter's total, and the atomic batch that the publish commits.
     pub fn publish_size(&self, message: &crate::entry::InboundMessage<'_>) -> u64 {
         self.publisher.growth(message, self.store(), self.config())

@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use super::connect::decode_will;
-use super::publish::check_message;
 use super::{Entry, Store};
 use crate::connections::Admission;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::mqtt::endpoint::Sid;
-use crate::mqtt::session::{Failure, Parts, Session, MESSAGES_STREAM, RETAINED_STREAM, SESSIONS_STREAM};
+use crate::mqtt::session::{Parts, MESSAGES_STREAM, RETAINED_STREAM, SESSIONS_STREAM};
 use crate::mqtt::{Grant, MqttSettings, StoreSettings};
-use crate::protocol::publisher_header::Stamp;
 use crate::protocol::{ConnKind, ConnectOptions, NO_RESPONDERS};
 use crate::subjects::subject;
 
@@ -117,30 +114,6 @@ impl Engine {
             .into_iter()
             .filter(|account| messages.contains(account) && retained.contains(account))
             .collect()
-    }
-
-    /// Publishes the will of a `Requested` event. `Ended` reports the outcome under `cid`, which must be unused. Calls
-    /// with the same `id` store a QoS 2 will once.
-    pub fn publish_mqtt_will(&mut self, cid: u64, account: u32, id: u64, will: &[u8], now_ns: u64) {
-        let mut subject = Vec::new();
-        let checked = decode_will(will).and_then(|will| {
-            Some((will, check_message(&will, &MqttSettings::default(), self.conns.settings(), &mut subject).ok()?))
-        });
-        let mapped = checked.as_ref().and_then(|_| self.accounts.map_subject(&mut self.rng, account, subject));
-        let message = checked.map(|(will, reply)| {
-            let stamp = will.properties.iter().find_map(|(_, value)| value.as_stamp());
-            let stamp = stamp.map(|value| Stamp { account: value, login: b"" });
-            (
-                will.qos,
-                mapped.map(|subject| self.will_message(&will, &subject, &reply, now_ns).restamped(stamp)).ok_or(0),
-            )
-        });
-        self.mqtt.sessions.insert(cid, Box::new(Entry { session: Session::for_will(id), account, ..Entry::default() }));
-        self.try_with_session(cid, now_ns, |session, _| {
-            let (qos, message) = message.ok_or_else(|| Failure("the stored will is invalid".into()))?;
-            session.publish(qos, 1, message);
-            Ok(())
-        });
     }
 
     /// Has an account's sessions repeat what a change of stream leader may have lost.

@@ -13,6 +13,7 @@ mod nats_publishers;
 mod publish;
 mod site_copies;
 mod user_streams;
+mod wills;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -185,6 +186,7 @@ impl Engine {
                 publishes_will: is_started && entry.will_subject.is_some(),
                 expiry_s: Some(entry.expiry_s).filter(|_| entry.is_expiry_changed),
                 failure: std::mem::take(&mut entry.failure),
+                will: entry.session.take_will_progress(),
             };
             let was_requested = entry.handshake.as_ref().is_none_or(|handshake| handshake.is_requested);
             self.mqtt.sessions.remove(&cid);

@@ -13,6 +13,7 @@ use crate::mqtt::session::probe::Probe;
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::store::{Attempt, Failure, PubAck};
 use crate::mqtt::session::stream_copies::StreamCopies;
+use crate::mqtt::session::will::WillAttempt;
 use crate::protocol::publisher_header::{restamp, Stamp};
 use crate::protocol::qos2_id::{Qos2Id, RESENT_HEADER};
 use crate::protocol::{header_fields, NO_STREAM};
@@ -28,6 +29,7 @@ const REJECTION_DELAY_NS: u64 = 250_000_000;
 const ELECTION_DELAY_NS: u64 = 500_000_000;
 /// Room for the headers that identify a QoS 2 message.
 const MESSAGE_ID_BYTES: usize = 52;
+const WILL_WAITS: &str = "a stream has yet to store the client's last will on this topic";
 
 /// A mapped and permitted message, with the headers of its copies.
 pub(crate) struct Message {
@@ -42,7 +44,6 @@ pub(crate) struct Message {
     /// The headers of the copies for the user's streams. Empty if they are those of the live copy.
     identified: Vec<u8>,
     qos: u8,
-    /// No client is left that could be told of a refusal by the user's streams, so they get the live copy.
     is_will: bool,
 }
 
@@ -88,6 +89,16 @@ impl Message {
         if may_be_stored {
             self.stored = with_header(self.stored, format!("{RESENT_HEADER}:1").as_bytes());
         }
+        self.identified_by(&line)
+    }
+
+    /// Lets the user's streams drop the repetition of a will, whatever its QoS is.
+    pub(super) fn identified_as_will(self, will_id: u64) -> Self {
+        let id = Qos2Id { session: will_id, number: 1 };
+        self.identified_by(&format!("{MESSAGE_ID}:{}", id.format(true)))
+    }
+
+    fn identified_by(mut self, line: &str) -> Self {
         if !header_fields(&self.live).any(|(name, _)| name == MESSAGE_ID.as_bytes()) {
             self.identified = with_header(self.live.clone(), line.as_bytes());
         }
@@ -107,7 +118,7 @@ impl Message {
     /// The size of the largest copy.
     pub fn bytes(&self) -> usize {
         let stored = if self.stored.is_empty() { 0 } else { self.stored.len() + MESSAGE_ID_BYTES };
-        let live = if self.qos == 2 { self.live.len() + MESSAGE_ID_BYTES } else { self.live.len() };
+        let live = if self.qos == 2 || self.is_will { self.live.len() + MESSAGE_ID_BYTES } else { self.live.len() };
         self.payload.len() + live.max(stored).max(self.retained.len())
     }
 
@@ -159,7 +170,7 @@ impl Item {
         let headers = if message.identified.is_empty() { &message.live } else { &message.identified };
         let copy = Parts { headers, ..message.live_parts() };
         // Nothing waits for a QoS 0 message, which is only here to keep its place among the others.
-        let needs_answer = self.qos > 0;
+        let needs_answer = self.qos > 0 || message.is_will;
         let has_receiver = self.copies.send(host, needs_answer, |host, index, to| {
             let reply = if needs_answer {
                 host.inbox(Token::Stream(number, index, Branch::ONLY))
@@ -172,13 +183,24 @@ impl Item {
         has_receiver && needs_answer
     }
 
-    fn on_answer(&mut self, host: &mut impl Host, (index, branch): (u16, Branch), headers: &[u8], payload: &[u8]) {
+    fn on_answer(
+        &mut self,
+        host: &mut impl Host,
+        (index, branch): (u16, Branch),
+        headers: &[u8],
+        payload: &[u8],
+        will: Option<&mut WillAttempt>,
+    ) {
         let response = PubAck::parse_sole(headers, payload);
         if response == PubAck::Ignored || !self.copies.on_answer(index, branch) {
             return;
         }
         if let PubAck::Rejected(error) = response {
-            self.error = Some(error);
+            match will.map(|will| will.on_refusal(index, payload)) {
+                Some(true) => return,
+                Some(false) => host.report_drop(&format!("a will that its stream does not accept: {error}")),
+                None => self.error = Some(error),
+            }
         }
         if let Some(message) = self.message.as_ref().filter(|message| !message.reply.is_empty()) {
             host.relay_response(Parts { subject: &message.reply, headers, payload });
@@ -234,6 +256,10 @@ pub(super) struct Inbound {
     last_restored_number: u64,
     /// PUBCOMP packets, with the version of the record that has forgotten their identifier.
     completions: VecDeque<(u64, u16, u8)>,
+    /// Set if the only message is a will.
+    pub will: Option<Box<WillAttempt>>,
+    /// The subjects of earlier wills that a stream has yet to store. No message with QoS 1 or 2 may overtake them.
+    pub waiting_wills: Vec<Vec<u8>>,
 }
 
 impl Inbound {
@@ -331,7 +357,7 @@ impl Inbound {
         if headers == NO_STREAM {
             item.copies.on_absent(index);
         } else {
-            item.on_answer(host, (index, branch), headers, payload);
+            item.on_answer(host, (index, branch), headers, payload, self.will.as_deref_mut());
         }
         if item.awaits_response && !item.copies.is_awaited() {
             item.awaits_response = false;
@@ -356,6 +382,9 @@ impl Inbound {
             if batch.unanswered > 0 {
                 self.send_unanswered(host, &mut batch)?;
             }
+            if batch.unanswered == 0 && batch.step.is_for_user_streams() {
+                self.record_will_copies();
+            }
             self.batch = Some(batch);
             let is_recorded = |item: &Item| record.is_durable(item.version);
             let is_retained = |item: &Item| item.message.as_ref().is_some_and(|message| !message.retained.is_empty());
@@ -366,6 +395,7 @@ impl Inbound {
                     self.begin_streams(host, batch.length, Step::Streams);
                     self.begin_probe(host, batch.length);
                 }
+                Step::Streams if self.is_repeating_will() => self.finish(host, batch.length, record)?,
                 Step::Streams if is_reading && self.queue.iter().take(batch.length).any(is_retained) => break,
                 Step::Streams => self.begin(host, batch.length, Step::Retain),
                 Step::Retain if self.probe.waits(host) => break,
@@ -382,12 +412,30 @@ impl Inbound {
         Ok(())
     }
 
+    fn is_repeating_will(&self) -> bool {
+        self.will.as_ref().is_some_and(|will| will.progress.is_published)
+    }
+
+    fn record_will_copies(&mut self) {
+        if let Some((will, item)) = self.will.as_mut().zip(self.queue.front()) {
+            will.record(&item.copies);
+        }
+    }
+
     fn begin_streams(&mut self, host: &mut impl Host, length: usize, step: Step) {
         self.announced_streams = host.announced_streams();
         let mut unanswered = 0;
         for item in self.queue.iter_mut().take(length).filter(|item| item.error.is_none()) {
-            let Some(message) = item.message.as_ref().filter(|message| !message.is_will) else { continue };
+            let Some(message) = &item.message else { continue };
             item.copies.add(host.list_destinations(message.live_parts(), !message.reply.is_empty()));
+            if let Some(will) = &self.will {
+                item.copies.skip(|destination| will.is_stored_at(destination));
+            }
+            let overtakes_will = self.waiting_wills.iter().any(|subject| **subject == *message.subject);
+            if overtakes_will && item.qos > 0 && item.copies.is_open() {
+                item.error = Some(WILL_WAITS.into());
+                continue;
+            }
             item.awaits_response = item.copies.is_open();
             unanswered += usize::from(item.awaits_response);
         }
@@ -427,7 +475,16 @@ impl Inbound {
     }
 
     fn send_unanswered(&mut self, host: &mut impl Host, batch: &mut Batch) -> Result<(), Failure> {
-        if !batch.attempt.is_due(host, "storing a message")? {
+        let is_due = batch.attempt.is_due(host, "storing a message");
+        if let Some(will) = self.will.as_ref().filter(|_| batch.step.is_for_user_streams()) {
+            // Each step sends its copies at least once.
+            if is_due.is_err() || (host.now_ns() >= will.deadline_ns && is_due == Ok(false)) {
+                batch.unanswered = 0;
+                return Ok(());
+            }
+            host.wake_at(will.deadline_ns);
+        }
+        if !is_due? {
             return Ok(());
         }
         let has_receiver = match batch.step.is_for_user_streams() {
@@ -482,7 +539,7 @@ impl Inbound {
                 }
             }
             if item.qos == 0 || (item.error.is_none() && !item.is_resent) {
-                publish(host, &item);
+                publish_once(host, &item, self.will.as_deref_mut());
             }
             if item.qos == 2 && item.message.is_some() {
                 match item.error {
@@ -503,7 +560,11 @@ impl Inbound {
 
     /// Publishes the QoS 0 messages after a failure. The client sends the others again.
     pub fn abandon(&mut self, host: &mut impl Host) {
-        std::mem::take(self).queue.iter().filter(|item| item.qos == 0).for_each(|item| publish(host, item));
+        let abandoned = std::mem::take(self);
+        self.will = abandoned.will;
+        for item in abandoned.queue.iter().filter(|item| item.qos == 0) {
+            publish_once(host, item, self.will.as_deref_mut());
+        }
     }
 
     pub fn push_state(&self, out: &mut Vec<u8>) {
@@ -528,7 +589,14 @@ impl Inbound {
     }
 }
 
-fn publish(host: &mut impl Host, item: &Item) {
+/// Publishes a message to the subscribers, unless it is a will that they have got from an earlier attempt.
+fn publish_once(host: &mut impl Host, item: &Item, will: Option<&mut WillAttempt>) {
+    if let Some(will) = will {
+        if will.progress.is_published {
+            return;
+        }
+        will.progress.is_published = true;
+    }
     let Some(message) = &item.message else { return };
     match item.copies.is_empty() {
         true => host.publish(message.live_parts(), &message.reply),

@@ -16,6 +16,7 @@ mod sharing;
 mod store;
 mod stream_copies;
 mod subscriptions;
+mod will;
 
 use self::changes::Change;
 pub(crate) use self::changes::SubscriptionLimits;
@@ -30,11 +31,12 @@ use self::retained::RetainedReads;
 pub(crate) use self::store::{Failure, PubAck, MESSAGES_STREAM, RETAINED_STREAM, SESSIONS_STREAM};
 pub(crate) use self::stream_copies::StreamCopies;
 use self::subscriptions::Subscriptions;
+use self::will::WillAttempt;
 use crate::mqtt::codec::{AckKind, PacketError, Subscribe, SubscriptionOptions};
 use crate::mqtt::endpoint::{Arrival, Outgoing, Receiver, Sid};
 use crate::mqtt::headers::{parse_number, push_number, Block, Summary};
 use crate::mqtt::topic::Filter;
-use crate::mqtt::{Grant, MqttEvent, SessionStart};
+use crate::mqtt::{Grant, MqttEvent, SessionStart, WillProgress};
 use crate::subjects::reserved::MQTT_MESSAGES_PREFIX;
 
 /// The in-flight record needs less than this for each message to the client.
@@ -60,6 +62,27 @@ impl Session {
     /// Returns a session without a connection, which only publishes a will.
     pub fn for_will(id: u64) -> Self {
         Self { id, is_closed: true, ..Self::default() }
+    }
+
+    /// Continues the publication of a will. The user's streams have until `deadline_ns` to answer.
+    pub fn publish_will(&mut self, qos: u8, message: Message, progress: WillProgress, deadline_ns: u64) {
+        self.inbound.will = Some(Box::new(WillAttempt::new(progress, deadline_ns)));
+        self.publish(qos, 1, Ok(message.identified_as_will(self.id)));
+    }
+
+    /// Notes that a will can never be published.
+    pub fn drop_will(&mut self) {
+        let done = WillProgress { is_published: true, is_stored: true, ..WillProgress::default() };
+        self.inbound.will = Some(Box::new(WillAttempt::new(done, 0)));
+    }
+
+    pub fn take_will_progress(&mut self) -> Option<WillProgress> {
+        self.inbound.will.take().map(|will| will.progress)
+    }
+
+    /// Sets the subjects of the client's earlier wills that a stream has yet to store.
+    pub fn set_waiting_wills(&mut self, subjects: Vec<Vec<u8>>) {
+        self.inbound.waiting_wills = subjects;
     }
 
     /// Restores the stored state. `receive_max` is the client's, and `payload_max` limits the in-flight record.

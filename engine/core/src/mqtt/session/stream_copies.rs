@@ -49,7 +49,22 @@ impl StreamCopies {
 
     /// A mapping at the hub may choose at random, so a copy that has found no stream there counts too.
     pub fn has_reached_hub(&self) -> bool {
-        self.0.iter().any(|copy| copy.destination.is_at_hub && matches!(copy.state, State::Absent | State::Done))
+        self.0.iter().any(|copy| copy.destination.is_at_hub && copy.state != State::Unsent)
+    }
+
+    /// Returns the index and the destination of each copy that needs no further answer.
+    pub fn list_answered(&self) -> impl Iterator<Item = (u16, &Destination)> {
+        let answered = (0..).zip(&self.0).filter(|(_, copy)| copy.state == State::Done);
+        answered.map(|(index, copy)| (index, &copy.destination))
+    }
+
+    /// Sends no copy to the destinations that have the message already.
+    pub fn skip(&mut self, has_message: impl Fn(&Destination) -> bool) {
+        for copy in &mut self.0 {
+            if has_message(&copy.destination) {
+                copy.state = State::Done;
+            }
+        }
     }
 
     pub fn is_awaited(&self) -> bool {
