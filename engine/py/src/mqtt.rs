@@ -79,7 +79,7 @@ impl MqttEngine {
         self.engine.borrow(py).query(py, |event_loop| event_loop.engine().list_mqtt_accounts())
     }
 
-    /// Publishes a will, or continues after `progress`. `SessionEnded` reports the outcome under `cid`, which must be unused.
+    /// Publishes a will, or continues after `progress`. `SessionEnded` reports the outcome under the unused `cid`.
     #[allow(clippy::too_many_arguments)]
     fn publish_will(
         &self,

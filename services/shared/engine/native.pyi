@@ -355,7 +355,7 @@ class MqttEngine:
     def publish_will(
         self, cid: int, account: int, will_id: int, will: bytes, progress: WillProgress, wait_ns: int
     ) -> None:
-        """Publishes a will, or continues after `progress`. `SessionEnded` reports the outcome under `cid`, which must be unused."""
+        """Publishes a will, or continues after `progress`. `SessionEnded` reports the outcome under the unused `cid`."""
     def set_waiting_wills(self, cid: int, wills: Sequence[bytes]) -> None:
         """Keeps a client's messages with QoS 1 and 2 from overtaking these wills in a stream."""
     def resynchronize(self, account: int) -> None:
