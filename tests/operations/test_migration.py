@@ -18,7 +18,7 @@ from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from natsfleet.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
 from tests.faults.lengths import is_long_run
 from tests.kit.dead_letters import read_payloads
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream import jetstream_client, try_request
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.servers import find_natsfleet
@@ -188,6 +188,25 @@ async def test_invalid_usage_fails_before_source_changes(pair, originals, fleet)
     assert "error" in await import_message(new, 1)
     await new.expect_api_error("STREAM.UPDATE.S", 10052, name="S", subjects=["s"], metadata={STAGED_KEY: ""})
     assert [(await js.publish("s"))["seq"] for js in (old, new)] == [2, 1]
+
+
+async def test_copy_does_not_get_ahead_of_an_origin_that_is_still_copying(pair):
+    """The target's origin would copy those messages again, and pass them on a second time."""
+    old, new, migrate = pair
+    await old.create_stream("A", sources=[{"name": "S"}])
+    await old.create_stream("B", sources=[{"name": "A"}])
+    await old.wait_for_messages("B", 1)
+
+    async def publish():
+        while True:
+            await old.publish("s")
+            await pace(0.002, why="a steady flow, with several messages during the cut-over")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(publish)
+        await migrate.run("--stream=A", "--stream=B", "--ack-wait=0")
+        nursery.cancel_scope.cancel()
+    assert (await new.state("B"))["messages"] <= (await new.state("A"))["messages"]
 
 
 async def test_stream_does_not_move_without_the_work_queue_that_it_empties(pair):

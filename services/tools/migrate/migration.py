@@ -258,9 +258,9 @@ class Migration:
             copy = await self._target.stream(name)
             if copy.metadata.get(STAGED_KEY) != record.created:
                 raise CommandError(f"stream {name} on the target is not the unfinished copy of this migration")
-            await self._finish_stream(name, record)
+            await self.finish_stream(name, record)
 
-    async def _finish_stream(self, name: str, record: StreamRecord) -> None:
+    async def finish_stream(self, name: str, record: StreamRecord) -> None:
         """Do the final sync of a stream. Consumer positions are read first, so that none is ahead of the messages."""
         source, target = self.source, self._target
         consumers = await source.consumers(name)

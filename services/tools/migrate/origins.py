@@ -27,7 +27,7 @@ class AccountStreams(NamedTuple):
     streams: Mapping[str, StreamRecord]
 
 
-class _Origin(NamedTuple):
+class Origin(NamedTuple):
     """`api` is empty for a stream of the same account and domain."""
 
     name: str
@@ -36,7 +36,7 @@ class _Origin(NamedTuple):
 
 def has_external_origin(streams: Mapping[str, StreamRecord]) -> bool:
     """Return whether one of the streams copies from another account or domain."""
-    return any(origin.api for record in streams.values() for origin in _list_origins(record.config))
+    return any(origin.api for record in streams.values() for origin in list_origins(record.config))
 
 
 async def check_origins(accounts: Sequence[AccountStreams], *, is_assumed: bool) -> None:
@@ -47,7 +47,7 @@ async def check_origins(accounts: Sequence[AccountStreams], *, is_assumed: bool)
     moving = {(name, record.created) for account in accounts for name, record in account.streams.items()}
     for js, streams in accounts:
         for name, record in streams.items():
-            for origin in _list_origins(record.config):
+            for origin in list_origins(record.config):
                 if origin.api:
                     stream = await _fetch_external(js, origin, reader=name, is_assumed=is_assumed)
                 else:
@@ -58,13 +58,14 @@ async def check_origins(accounts: Sequence[AccountStreams], *, is_assumed: bool)
                     raise CommandError(_describe_work_queue(origin, reader=name))
 
 
-def _list_origins(config: JsonObject) -> Iterator[_Origin]:
+def list_origins(config: JsonObject) -> Iterator[Origin]:
+    """Yield the mirror or the sources in the configuration of a stream."""
     for origin in (config.get("mirror"), *(config.get("sources") or ())):
         if origin:
-            yield _Origin(origin["name"], (origin.get("external") or {}).get("api") or "")
+            yield Origin(origin["name"], (origin.get("external") or {}).get("api") or "")
 
 
-async def _fetch_external(js: JetStream, origin: _Origin, *, reader: str, is_assumed: bool) -> StreamInfo | None:
+async def _fetch_external(js: JetStream, origin: Origin, *, reader: str, is_assumed: bool) -> StreamInfo | None:
     """Return None if the origin does not exist, or is assumed to be no work queue."""
     subject = f"{origin.api}.STREAM.INFO.{origin.name}"
     try:
@@ -78,7 +79,7 @@ async def _fetch_external(js: JetStream, origin: _Origin, *, reader: str, is_ass
         ) from None
 
 
-def _describe_work_queue(origin: _Origin, *, reader: str) -> str:
+def _describe_work_queue(origin: Origin, *, reader: str) -> str:
     problem = f"stream {reader} would keep taking messages from the work queue {origin.name}"
     if not origin.api:
         return f"{problem}; add --stream {origin.name}"

@@ -14,6 +14,7 @@ from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.wire.plurals import counted
 from natsfleet.tools.command import progress
 from natsfleet.tools.migrate import freeze
+from natsfleet.tools.migrate.growing_origins import catch_up_origins
 from natsfleet.tools.migrate.journal import StreamRecord
 from natsfleet.tools.migrate.migration import Migration
 from natsfleet.tools.migrate.origins import AccountStreams, check_origins, has_external_origin
@@ -74,6 +75,7 @@ async def cut_over(moves: Sequence[Move], *, ack_wait_s: float) -> None:
             # Origins come first: a message that leaves a work queue meanwhile is then found in the sourcing stream.
             for move in sorted(unfinished, key=lambda move: has_external_origin(move.pending)):
                 await move.finish()
+            await catch_up_origins([move for move in unfinished if isinstance(move, Migration)])
         except BaseException as error:
             progress(f"The cut-over failed ({str(error) or 'interrupted'}); resuming the {side}")
             await _unfreeze(unfinished)
