@@ -88,3 +88,24 @@ async def test_entries_that_are_small_but_slow_to_apply_lead_to_a_checkpoint(fle
             if read_checkpoints() != before:
                 break
         assert read_checkpoints() != before
+
+
+async def test_messages_keep_their_sequences_after_damage_in_the_middle_of_the_only_log(fleet):
+    cluster = JetStreamCluster(fleet, 1).start()
+    await cluster.wait_healthy()
+    async with cluster.client() as js:
+        await js.create_stream_when_ready("S")
+        await js.publish("S.x", b"first")
+        await js.publish("S.x", b"to be damaged", "Nats-Msg-Id: 1")
+        assert (await js.publish("S.x", b"again", "Nats-Msg-Id: 1"))["duplicate"]
+        acks = {subject: await js.publish(subject) for subject in ("S.a", "S.b")}
+    fleet.kill("n1")
+    for segment in files_with(cluster.store("n1") / "jetstream/log", b"to be damaged"):
+        segment.write_bytes(segment.read_bytes().replace(b"to be damaged", b"is so damaged"))
+    await cluster.start().wait_healthy()
+    async with cluster.client() as js:
+        await js.wait_for_stream_interest("S.x")
+        assert (await js.publish("S.c"))["seq"] == acks["S.b"]["seq"] + 1
+        for subject, ack in acks.items():
+            assert (await last_message(js, "S", subject))["seq"] == ack["seq"]
+        assert (await js.state("S"))["lost"]["msgs"] == [2]

@@ -130,6 +130,10 @@ impl Rule {
     pub const RESTORED_SUPPLEMENTS: Self = Self { since: 13 };
     /// A checkpoint has the overwritten messages that watchers have yet to list.
     pub const SAVED_LISTINGS: Self = Self { since: 13 };
+    /// No leader sends a delivery of a consumer that is ordered by key before the log has it.
+    pub const LOGGED_BEFORE_SENT: Self = Self { since: 13 };
+    /// The log of a stream with one replica says which sequences each entry and each publish has taken.
+    pub const NOTED_SEQUENCES: Self = Self { since: 13 };
 
     /// Each message has a later timestamp than the one before it, unless the clock was set back.
     pub const DISTINCT_TIMESTAMPS: Self = Self { since: 12 };

@@ -9,11 +9,13 @@ import trio
 
 from tests.conformance.jetstream.test_snapshots import restore, take_snapshot
 from tests.kit.dead_letters import TARGET_KEY, read_payloads
+from tests.kit.eventually import pace
 from tests.kit.jetstream import jetstream_client
 from tests.kit.key_order import ORDER_KEY, acknowledge, create_ordered, take_available
 from tests.kit.monitoring import get
 from tests.kit.servers import REPOSITORY, ServerKind, find_natsfleet, running_server
 from tests.kit.tools import find_tool
+from tests.simulator.scenarios import simulated, simulated_cluster
 
 
 @pytest.fixture
@@ -167,3 +169,21 @@ async def test_key_stays_busy_until_a_slow_worker_has_answered(server):
         assert await take_available(js) == {}
         await js.ack(slow)
         assert list(await take_available(js)) == [2]
+
+
+@simulated
+async def test_leader_that_is_lost_has_given_no_key_to_a_worker_without_its_successor_knowing():
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("S", num_replicas=3)
+        await js.wait_for_stream_interest("S.x")
+        await js.create_consumer("S", "C", metadata={ORDER_KEY: "subject"}, ack_wait=600 * 10**9)
+        leader = (await js.api("STREAM.INFO.S"))["cluster"]["leader"]
+        async with cluster.client(leader) as first, cluster.client("n2" if leader == "n1" else "n1") as second:
+            await pace(3, why="the leader has subscribed to the pull requests")
+            await first.publish("S.x")
+            with cluster.isolate(leader):
+                await first.pull("S", "C", {"batch": 1, "expires": 20 * 10**9})
+                await pace(15, why="another node takes over")
+                assert list(await take_available(second)) == [1]
+            status = await first.client.expect_message()
+            assert (status.reply, status.header.split()[1:2]) == ("", [b"409"]), status

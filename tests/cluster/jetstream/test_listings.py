@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.kit.eventually import pace
+from tests.kit.eventually import eventually, pace
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.simulator.scenarios import simulated, simulated_cluster
@@ -80,17 +80,28 @@ async def test_listing_has_the_keys_that_were_overwritten_before_a_restart():
 
 @pytest.mark.parametrize("storage", ["file", "memory"])
 @simulated
-async def test_watcher_of_values_has_the_keys_whose_old_records_are_freed(storage):
+async def test_watcher_of_values_ends_with_an_error_at_a_freed_record_and_cannot_resume(storage):
     keys = list(range(20))
     async with simulated_cluster() as cluster, cluster.client("n1") as js:
         await js.create_stream_when_ready("S", max_msgs_per_subject=1, storage=storage)
         for key in keys:
             await write(js, [key], bytes(900_000))
-        await js.create_consumer("S", "C", **LISTING | {"headers_only": False})
-        await write(js, [len(keys)])
+        watcher = {**LISTING, "name": "C", "headers_only": False, "inactive_threshold": 10**11}
+        await js.api("CONSUMER.CREATE.S.C", stream_name="S", config=watcher)
         await write(js, keys[:-1])
         await js.api("STREAM.INFO.S")
-        assert await list_keys(js, len(keys)) == keys
+        await js.client.send(b"SUB watch 99\r\n")
+        assert b"409 Listed Value Was Overwritten" in (await js.client.expect_message()).header
+        await js.client.send(b"UNSUB 99\r\n")
+        resumed = {**watcher, "name": "D", "deliver_policy": "by_start_sequence", "opt_start_seq": 1}
+        assert "cannot resume" in await js.expect_api_error(
+            "CONSUMER.CREATE.S.D", 10012, stream_name="S", config=resumed
+        )
+
+        async def is_deleted():
+            return not (await js.api("CONSUMER.NAMES.S"))["consumers"]
+
+        await eventually(is_deleted, within_s=5)
 
 
 @simulated

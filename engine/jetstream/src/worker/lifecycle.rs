@@ -176,6 +176,12 @@ impl Lifecycle {
         }
         let (stored, applied) = (applied, if has_peers { applied } else { applied.max(compacted) });
         stream.begin_replay(logged.as_ref().map_or(0, |view| view.last));
+        let first_missing = if has_peers { None } else { raft.first_missing_entry(group, stored) };
+        if let Some(index) = first_missing {
+            stream.expect_gap(index);
+            // The replay reports an entry that cannot be read.
+            let _complete = raft.replay(group, applied, |_, data| stream.read_ahead(data));
+        }
         if checkpoints.is_marked() {
             stream.erase_removed_mqtt_copies();
         }
@@ -193,7 +199,7 @@ impl Lifecycle {
                 // It has lost its hard state.
                 Some(view) if view.voters.is_empty() && !view.is_assigned => true,
                 // One with a new peer ID reports its recovery through Raft.
-                Some(view) => view.voters == [view.me] && raft.first_missing_entry(group, stored).is_some(),
+                Some(view) => view.voters == [view.me] && first_missing.is_some(),
             };
             if lacks_entries {
                 self.events.report_incident(group, Incident { last: stored, ..IncidentKind::Recovered.bare() });

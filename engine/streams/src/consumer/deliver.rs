@@ -5,6 +5,7 @@ use super::key_search::NoMessage;
 use super::priority_groups::random_id;
 use super::pull::PullRequest;
 use super::recent::DeliveryRef;
+use super::watcher_failures::Verdict;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
 use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
@@ -41,9 +42,15 @@ impl Consumer {
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
         self.announce_history(ctx);
         self.seek_confirmation(ctx);
-        if ctx.is_withheld {
+        self.send_committed(ctx.now_ns, ctx.out);
+        if let Some(failure) = self.leader.failure {
+            self.report_failure(failure, ctx);
             return false;
         }
+        if ctx.is_withheld || self.leader.unsent.is_full() {
+            return false;
+        }
+        let start = ctx.out.outgoing.len();
         let has_more = self.report_erasures(ctx)
             || self.make_room_in_copy(ctx)
             || self.deliver_pass(ctx)
@@ -54,6 +61,7 @@ impl Consumer {
             return has_more;
         }
         self.record_deliveries(ctx.out); // a new leader must know which keys are with a worker
+        self.hold_output(start, ctx.out);
         self.leader.key_search.as_mut().is_some_and(|search| search.end_pass()) || has_more
     }
 
@@ -125,6 +133,17 @@ impl Consumer {
         if !self.leader.pacing.prefetch(seq, ctx.store) {
             self.await_load(ctx.now_ns);
             return false;
+        }
+        match if is_redelivery { Verdict::Deliver } else { self.judge_next(seq, ctx) } {
+            Verdict::Deliver => {}
+            Verdict::Skip => {
+                self.skip_message(seq, false);
+                return true;
+            }
+            Verdict::Fail(failure) => {
+                self.report_failure(failure, ctx);
+                return false;
+            }
         }
         if self.config.replay_policy == ReplayPolicy::Original && !is_redelivery && !self.is_replay_due(seq, ctx) {
             return false;
@@ -494,6 +513,9 @@ impl Consumer {
         self.leader.delivered_ns = now_ns;
         self.leader.stuck_since_ns = 0;
         self.leader.has_scanned = false;
+        if self.is_ordered() {
+            self.leader.unsent.on_delivery(seq, consumer_seq);
+        }
         self.track_delivery(seq, consumer_seq, now_ns);
         Some(size)
     }

@@ -6,7 +6,7 @@ use natsfleet_core::subjects::reserved::WITHHELD;
 
 use super::ack::{AckAddress, AckSubject};
 use super::pull::meets_api_level;
-use super::takeover::NO_CONSUMER;
+use super::takeover::{await_inherited_inbox, NO_CONSUMER, ORPHANS};
 use super::{status, ConsumerContext, Consumers};
 use crate::api::StreamSetup;
 use crate::encoding::binary::Reader;
@@ -111,7 +111,9 @@ impl Consumers {
         let mut rest = Reader(message.payload);
         let number = rest.u64().unwrap_or(0) as u32;
         let is_back = rest.u8() == Some(1);
-        if number == NO_CONSUMER && is_back {
+        if number == ORPHANS {
+            await_inherited_inbox(message.subject, ctx.setup, ctx.out);
+        } else if number == NO_CONSUMER && is_back {
             self.succession.on_inbox_present(message.subject, ctx.setup.account, ctx.out);
         } else if let Some(consumer) = self.get_mut(number) {
             match is_back {

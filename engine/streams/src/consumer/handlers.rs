@@ -444,9 +444,16 @@ impl Consumer {
         }
     }
 
-    /// Ends all requests with a status.
+    /// Ends all requests with a status, except those whose inbox a stream may be storing.
     pub(crate) fn end_requests(&mut self, why: Ending, account: u32, out: &mut Effects) {
-        status::send_ending(out, account, self.leader.waiting.take_all(), why);
+        if why == Ending::ConsumerDeleted {
+            self.leader.unsent.send_all(out);
+        }
+        let start = out.outgoing.len();
+        let confined_absent = self.leader.waiting.list_confined_absent();
+        let requests = self.leader.waiting.take_all().filter(|request| !confined_absent.contains(&request.number));
+        status::send_ending(out, account, requests, why);
+        self.hold_output(start, out);
     }
 }
 

@@ -33,10 +33,10 @@ impl Consumer {
         self.leader.key_search = None;
     }
 
-    /// Delays a new leader's deliveries. The log may lack the last ones of its predecessor, and repeating those at once
-    /// would give a key to two workers.
-    pub(super) fn await_earlier_workers(&mut self, now_ns: i64) {
-        if self.is_ordered() {
+    /// Delays a new leader's deliveries while its predecessor may have sent some that the log lacks. Repeating those at
+    /// once would give a key to two workers.
+    pub(super) fn await_earlier_workers(&mut self, format: Format, now_ns: i64) {
+        if self.is_ordered() && !format.has(Rule::LOGGED_BEFORE_SENT) {
             self.leader.wake_ns = now_ns + self.config.ack_wait_for(1).min(TAKEOVER_GRACE_NS);
         }
     }

@@ -53,7 +53,20 @@ impl Consumer {
         self.leader.replaced.first_key_value().map(|(&seq, _)| seq).filter(|&seq| seq < next)
     }
 
-    /// Reads what is delivered for a replaced message. Once its record is freed, a later message of the key stands in.
+    /// Returns whether a watcher of values has yet to list a replaced message whose record is freed, and whose key exists.
+    #[cold]
+    pub(super) fn has_lost_value(&self, seq: u64, store: &mut Store<impl BlockStorage>) -> bool {
+        let Some(&subject) = self.leader.replaced.get(&seq).filter(|_| !self.config.headers_only) else { return false };
+        store.removed_message(seq).is_none() && self.find_last_of(subject, store).is_some()
+    }
+
+    /// The ID may belong to another subject if the key has been removed since.
+    fn find_last_of(&self, subject: SubjectId, store: &Store<impl BlockStorage>) -> Option<u64> {
+        let key = store.subject(subject).filter(|key| key.count > 0 && self.filter.matches(key.name()))?;
+        Some(key.last)
+    }
+
+    /// Reads what is delivered for a replaced message. Once its record is freed, a listing of names gets the key's last one.
     #[cold]
     pub(super) fn read_replaced<'s>(
         &self,
@@ -64,11 +77,8 @@ impl Consumer {
         if store.removed_message(seq).is_some() {
             return store.removed_message(seq);
         }
-        // The ID may belong to another subject if the key has been removed since.
-        let last = store.subject(subject).filter(|key| key.count > 0 && self.filter.matches(key.name()))?.last;
-        // A watcher of values goes on with the key's oldest message, and must not see a newer value before that one.
-        let stand_in = if self.config.headers_only { last } else { store.first_of(subject)? };
-        store.message(stand_in).ok()?.filter(|message| self.filter.matches(message.subject))
+        let last = self.find_last_of(subject, store).filter(|_| self.config.headers_only)?;
+        store.message(last).ok()?.filter(|message| self.filter.matches(message.subject))
     }
 
     pub(super) fn save_replaced(&self, out: &mut Writer<'_>) {

@@ -46,7 +46,9 @@ mod takeover;
 mod timer_sweep;
 mod timers;
 mod trend;
+mod unsent;
 mod vanished;
+mod watcher_failures;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -69,6 +71,7 @@ pub(crate) use start::{skips_old_revisions, InitialSearch};
 pub(crate) use state::StateDraft;
 pub(crate) use status::Ending;
 pub(crate) use vanished::{is_deletion, is_key};
+pub(crate) use watcher_failures::Failure;
 
 use crate::api::{Effects, StreamContext, StreamSetup, WallClock};
 use crate::encoding::binary::{push_string, Reader};
@@ -108,6 +111,8 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) is_withheld: bool,
     /// The stream is a mirror that may yet get a value for a key that has vanished, so markers wait.
     pub(crate) may_lack_keys: bool,
+    /// The stream is a copy that may have stand-ins for values that were too large.
+    pub(crate) has_uncopied: bool,
     pub(crate) corrections: &'a Corrections,
 }
 
@@ -133,6 +138,10 @@ impl DeliveryRun {
 #[derive(Debug, Default)]
 struct LeaderState {
     stale_deliveries: stale_deliveries::StaleDeliveries,
+    /// For a consumer that is ordered by key: the deliveries that wait for the log.
+    unsent: unsent::Unsent,
+    /// Why a watcher cannot go on. It outlasts a change of leader.
+    failure: Option<Failure>,
     /// Followers and checkpoints have these too, so that a listing stays complete through a change of leader.
     replaced: listing::Replaced,
     /// For a watcher of a mirror: the subjects that the origin has removed. Followers note them too.
@@ -292,6 +301,7 @@ impl Consumer {
             active_ns: now_ns,
             activity: survey::Activity::since(now_ns),
             losses: self.leader.losses,
+            failure: self.leader.failure,
             scheduled_ns: NEVER,
             delivered_ns: self.leader.delivered_ns,
             acked_ns: self.leader.acked_ns,

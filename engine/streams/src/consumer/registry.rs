@@ -14,6 +14,7 @@ use super::number_list::NumberList;
 use super::pull::NEVER;
 use super::table::ConsumerTable;
 use super::takeover::Succession;
+use super::watcher_failures::FailedWatchers;
 use super::{Consumer, ConsumerContext, Ending};
 use crate::api::{Effects, StreamSetup, WallClock};
 use crate::encoding::binary::{Reader, Writer};
@@ -62,6 +63,7 @@ pub(crate) struct Consumers {
     /// The time of the entry that is being applied.
     entry_ns: i64,
     pub(super) succession: Succession,
+    pub(crate) failed_watchers: FailedWatchers,
 }
 
 impl Consumers {
@@ -86,6 +88,7 @@ impl Consumers {
             lookups: 0,
             entry_ns: 0,
             succession: Succession::default(),
+            failed_watchers: FailedWatchers::default(),
         }
     }
 
@@ -470,9 +473,6 @@ impl Consumers {
         numbers.sort_unstable();
         for number in numbers {
             self.set_consumer_leader(number, is_leader, setup, now_ns);
-            if let Some(consumer) = self.get_mut(number).filter(|_| is_leader) {
-                consumer.await_earlier_workers(now_ns);
-            }
         }
     }
 
@@ -494,6 +494,7 @@ impl Consumers {
             served += 1;
             let Some(consumer) = self.list.get_mut(number) else { continue };
             consumer.leader.queued = consumer.deliver(ctx);
+            self.failed_watchers.note(consumer, ctx.now_ns);
             self.succession.noting_term().into_iter().for_each(|term| consumer.send_notes(term, ctx));
             ctx.store.add_work(MESSAGE_WORK);
             if consumer.leader.queued {
@@ -547,7 +548,9 @@ impl Consumers {
                 continue;
             }
             consumer.leader.scheduled_ns = NEVER;
+            let start = ctx.out.outgoing.len();
             consumer.tick(ctx);
+            consumer.hold_output(start, ctx.out);
             ctx.store.add_work(MESSAGE_WORK);
             self.wake(number); // `deliver` reschedules it
         }

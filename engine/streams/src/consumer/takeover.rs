@@ -18,6 +18,8 @@ const PIN_DELAY_MAX_NS: i64 = 5_000_000_000;
 const UNLOGGED_MAX: usize = 4096;
 /// The consumer number in the watch of an inherited inbox. No consumer has it.
 pub(super) const NO_CONSUMER: u32 = 0;
+/// The one with which a router names the inboxes that it has watched for a crashed process.
+pub(super) const ORPHANS: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
 struct Clients {
@@ -132,6 +134,9 @@ impl Consumers {
     /// told twice.
     pub(crate) fn step_down(&mut self, account: u32, clock: WallClock, out: &mut Effects) {
         self.succession.takeover = None;
+        for consumer in self.list.iter_unsaved_mut() {
+            consumer.abandon_unsent(account, out);
+        }
         if !std::mem::take(&mut self.succession.is_noting) {
             return self.end_requests(Ending::LeadershipChange, account, out);
         }
@@ -145,7 +150,10 @@ impl Consumers {
     /// Call when this replica has become the leader, before it handles any request.
     pub(crate) fn take_over<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         let last_seq = ctx.store.totals().last_seq;
-        self.list.iter_unsaved_mut().for_each(|consumer| consumer.leader.inherited_until = last_seq);
+        for consumer in self.list.iter_unsaved_mut() {
+            consumer.leader.inherited_until = last_seq;
+            consumer.await_earlier_workers(ctx.format, ctx.now_ns);
+        }
         let takeover = Takeover { since_ns: ctx.now_ns, has_subscribed: false, told: BTreeSet::new() };
         self.succession.takeover = Some(Box::new(takeover));
         self.act_on_notes(ctx);
@@ -160,7 +168,7 @@ impl Consumers {
         self.succession.takeover.iter_mut().for_each(|takeover| takeover.has_subscribed = true);
         self.act_on_notes(ctx);
         if !has_followers {
-            ctx.out.ask_for_orphans(inherited_watch(ctx.setup));
+            ctx.out.ask_for_orphans(build_watch(ctx.setup, ORPHANS));
         }
     }
 
@@ -184,19 +192,21 @@ impl Consumers {
         if takeover.has_subscribed {
             let inboxes = std::mem::take(clients).into_values().flat_map(|clients| clients.inboxes);
             for inbox in inboxes.filter(|inbox| !takeover.told.contains(inbox)) {
-                ctx.out.probe_interest(
-                    inherited_watch(ctx.setup),
-                    &inbox,
-                    InboxProbe { was_gone: true, is_confined: false },
-                );
+                await_inherited_inbox(&inbox, ctx.setup, ctx.out);
             }
         }
         changed.into_iter().for_each(|number| self.wake(number));
     }
 }
 
-fn inherited_watch(setup: &StreamSetup) -> Address {
-    Address { account: setup.account, watch: u64::from(setup.group) << 32 | u64::from(NO_CONSUMER) }
+fn build_watch(setup: &StreamSetup, number: u32) -> Address {
+    Address { account: setup.account, watch: u64::from(setup.group) << 32 | u64::from(number) }
+}
+
+/// Has the router report an inbox once it has a subscriber. The rights of its client are unknown, so it counts as having
+/// none while a stream would store the status.
+pub(super) fn await_inherited_inbox(inbox: &[u8], setup: &StreamSetup, out: &mut Effects) {
+    out.probe_interest(build_watch(setup, NO_CONSUMER), inbox, InboxProbe { was_gone: true, is_confined: true });
 }
 
 impl Consumer {

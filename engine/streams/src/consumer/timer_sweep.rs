@@ -11,6 +11,8 @@ struct Takeover {
     time_ns: i64,
     /// The entries say when the previous leader started their timers.
     has_timers: bool,
+    /// The consumer is ordered by key. Its workers got their messages some time after the log did.
+    restarts_ack_waits: bool,
 }
 
 /// A change to the timers of all pending messages. Applying it to a message twice has no further effect.
@@ -23,8 +25,10 @@ pub(super) struct TimerSweep {
 
 impl TimerSweep {
     fn apply(&self, entry: &mut PendingEntry, config: &ConsumerConfig) {
-        if let Some(Takeover { time_ns, has_timers }) = self.takeover.filter(|_| entry.is_forgotten()) {
-            if !has_timers || entry.sent_ns == 0 {
+        if let Some(Takeover { time_ns, has_timers, restarts_ack_waits }) =
+            self.takeover.filter(|_| entry.is_forgotten())
+        {
+            if !has_timers || entry.sent_ns == 0 || (restarts_ack_waits && entry.delay_ns == 0) {
                 (entry.sent_ns, entry.delay_ns) = (time_ns, 0);
             }
             entry.sent_ns = entry.sent_ns.min(time_ns);
@@ -40,7 +44,11 @@ impl TimerSweep {
 impl Consumer {
     /// Continues the previous leader's timers. Unknown timers, and those from a clock that is ahead, start over.
     pub(super) fn resume_timers(&mut self, now_ns: i64) {
-        let takeover = Some(Takeover { time_ns: now_ns, has_timers: self.position.has_timers });
+        let takeover = Some(Takeover {
+            time_ns: now_ns,
+            has_timers: self.position.has_timers,
+            restarts_ack_waits: self.is_ordered(),
+        });
         self.begin_sweep(TimerSweep { takeover, ..self.leader.sweep.unwrap_or_default() }, now_ns);
     }
 
@@ -80,6 +88,9 @@ impl Consumer {
                 self.leader.active_ns = ctx.now_ns;
             }
             for seq in expired {
+                if self.postpone_unsent(seq, ctx.now_ns) {
+                    continue;
+                }
                 let is_delayed = self.position.pending.get(seq).is_some_and(|entry| entry.delay_ns > 0);
                 self.leader.activity.retried += u64::from(!is_delayed && self.config.backoff.is_empty());
                 self.note_timeout(seq, ctx.now_ns);

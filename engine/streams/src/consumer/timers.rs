@@ -178,7 +178,9 @@ impl Consumer {
         for request in self.leader.waiting.take_all() {
             let stays_aside = confined_absent.contains(&request.number);
             if request.no_wait && request.delivered > 0 {
-                status::send(out, account, &request.inbox, "404 No Messages", None);
+                if !stays_aside {
+                    status::send(out, account, &request.inbox, "404 No Messages", None);
+                }
                 continue;
             }
             // The next leader starts the interval anew.
@@ -238,6 +240,9 @@ impl Consumer {
             return Some(
                 "the client reads slowly, or a route, gateway or leafnode on the way to the client is blocked",
             );
+        }
+        if self.leader.unsent.is_full() {
+            return Some("earlier deliveries wait for the log");
         }
         if push.is_stalled() {
             return Some("a flow control request is not answered");

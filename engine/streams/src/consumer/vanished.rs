@@ -179,6 +179,7 @@ impl Consumer {
     fn start_over(&mut self) {
         let (delivered, committed) = (self.position.delivered.consumer, self.position.committed.consumer);
         self.reset(0);
+        self.leader.failure = None;
         self.position.delivered.consumer = delivered;
         (self.position.committed.consumer, self.position.ack_floor.consumer) = (committed, committed);
         (self.filter, self.tally) = (build_filter(&self.config), Tally::default());
@@ -195,10 +196,15 @@ impl Consumers {
 
     /// Queues a marker for the watchers of a subject that loses its last message, `seq`. If that `is_deletion` itself,
     /// only those that have yet to get it need one. Followers queue it too, in case they lead before it is sent.
-    pub(crate) fn queue_marker(&mut self, subject: &Arc<[u8]>, seq: u64, is_deletion: bool) {
+    ///
+    /// If the removal `is_early`, the key may only have changed, and a watcher that has yet to list it fails.
+    pub(crate) fn queue_marker(&mut self, subject: &Arc<[u8]>, seq: u64, is_deletion: bool, is_early: bool) {
         let mut numbers = Vec::new();
         self.for_each_matching(subject, |consumer| {
             if consumer.takes_markers() && (!is_deletion || consumer.position.is_undelivered(seq)) {
+                if is_early && !is_deletion {
+                    consumer.fail_if_unlisted(seq);
+                }
                 let markers = &mut consumer.leader.markers;
                 if markers.len() == MARKERS_MAX {
                     markers.pop_front();

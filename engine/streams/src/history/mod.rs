@@ -15,7 +15,7 @@ pub(crate) use corrections::Corrections;
 pub(crate) use journal::Journal;
 pub(crate) use lineage::{Kinship, Lineage, Point};
 pub(crate) use notices::{HistoryNotice, Notice, RemovalNotice, NOTICE_CORRECTIONS_MAX, REMOVED_RANGES_MAX};
-pub(crate) use uncopied::UncopiedKeys;
+pub(crate) use uncopied::{is_substitute, UncopiedKeys, NOT_COPIED_HEADER, UNCOPIED_KEYS_MAX};
 
 use crate::encoding::binary::{Reader, Writer};
 use crate::entry::{push_record, EntryBuilder, RecordKind};
@@ -56,6 +56,10 @@ pub(crate) struct History {
     /// In a mirror: the keys and objects that have lost their last message, also before a rebuild.
     vanished: Option<Box<Journal>>,
     pub(crate) uncopied: UncopiedKeys,
+    /// The index of the last entry in which the sequences began anew, or 0.
+    started_over_at: u64,
+    /// They have in the current entry.
+    has_started_over: bool,
     /// The current entry has removed a message.
     has_removed: bool,
     /// The ID that this replica uses while it leads. Not replicated.
@@ -72,6 +76,8 @@ impl History {
             journals: None,
             vanished: None,
             uncopied: UncopiedKeys::default(),
+            started_over_at: 0,
+            has_started_over: false,
             has_removed: false,
             own_id,
         }
@@ -154,12 +160,26 @@ impl History {
     /// Begins a history that shares nothing with the one so far. The stream must be empty and start at sequence 1.
     pub(crate) fn start_over(&mut self) {
         let id = derive_id(self.lineage.newest_id().unwrap_or_default());
+        self.has_started_over = true;
         self.uncopied = UncopiedKeys::default();
         self.lineage = Lineage::default();
         self.lineage.begin_epoch(id);
         if self.journals.take().is_some() {
             self.begin_journal();
         }
+    }
+
+    /// Call after each entry, with its index.
+    #[inline]
+    pub(crate) fn end_entry(&mut self, index: u64) {
+        if std::mem::take(&mut self.has_started_over) {
+            self.started_over_at = index;
+        }
+    }
+
+    /// Returns whether a replica that has applied the log up to `index` has other messages under the same sequences.
+    pub(crate) fn has_started_over_since(&self, index: u64) -> bool {
+        index < self.started_over_at
     }
 
     /// Records the removals from now on, unless that is done already.
@@ -223,6 +243,7 @@ impl History {
             vanished.save(out);
         }
         self.uncopied.save(out);
+        Writer(out).u64(self.started_over_at);
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
@@ -235,6 +256,7 @@ impl History {
             self.vanished = Some(Box::new(Journal::restore(rest)?));
         }
         self.uncopied = UncopiedKeys::restore(rest)?;
+        self.started_over_at = rest.u64()?;
         Some(())
     }
 }

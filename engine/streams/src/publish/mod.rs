@@ -21,7 +21,7 @@ mod validation;
 pub use batch_limits::{BatchLimits, OpenBatches};
 pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
-pub(crate) use records::{OUTCOME_RECORD, REPLAYED_RECORD};
+pub(crate) use records::{NUMBERING_RECORD, OUTCOME_RECORD, REPLAYED_RECORD};
 pub(crate) use schedules::due_records;
 pub(crate) use supplements::{propose_supplements, SupplementsDraft};
 

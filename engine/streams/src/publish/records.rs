@@ -12,6 +12,7 @@ const SUPPLEMENT: u8 = 6;
 /// Types that only the stream's replay reads. Applying them changes nothing, so earlier releases can ignore them.
 pub(crate) const OUTCOME_RECORD: u8 = 4;
 pub(crate) const REPLAYED_RECORD: u8 = 5;
+pub(crate) const NUMBERING_RECORD: u8 = 7;
 
 pub(super) enum PublisherRecord<'a> {
     /// A schedule is due, and produces this message.

@@ -5,18 +5,8 @@ use natsfleet_core::subjects::subject::{has_wildcard, matches};
 
 use crate::api::ApiError;
 use crate::consumer::is_deletion;
-use crate::encoding::headers::find_header;
-use crate::history::{Journal, UncopiedKeys};
+use crate::history::{is_substitute, Journal, UncopiedKeys};
 use crate::store::{BlockStorage, Filter, Message, Store};
-
-/// Marks the delete marker that a bucket stores in place of a value that was too large for a link.
-pub(crate) const NOT_COPIED_HEADER: &str = "Natsfleet-Not-Copied";
-
-/// Returns whether a message is such a marker.
-#[inline]
-pub(crate) fn is_substitute(headers: &[u8], payload: &[u8]) -> bool {
-    payload.is_empty() && find_header(headers, NOT_COPIED_HEADER).is_some()
-}
 
 /// Why a copy cannot answer a get or a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

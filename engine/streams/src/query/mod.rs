@@ -8,7 +8,7 @@ mod stream_info;
 
 pub use direct_get::Freshness;
 pub(crate) use direct_get::{push_origin, DirectGet};
-pub(crate) use gaps::{is_substitute, Gaps, MissingKeys, NOT_COPIED_HEADER};
+pub(crate) use gaps::{Gaps, MissingKeys};
 pub(crate) use get_request::GetRequest;
 pub(crate) use message_get::MessageSearch;
 pub(crate) use stream_info::{stream_state, InfoDetails};

@@ -199,10 +199,13 @@ impl Repair {
 
     /// Takes the messages in a response from `node`. `poll` is due afterwards.
     pub fn on_response<B: BlockStorage>(&mut self, stream: &mut Stream<B>, node: u32, response: &[u8]) {
-        let Some(response) = Response::decode(response).filter(|response| self.inquiry.on_response(node, response))
-        else {
+        let Some(mut response) = Response::decode(response) else { return };
+        if stream.has_started_over_since(response.applied) {
+            response.mark_unreached();
+        }
+        if !self.inquiry.on_response(node, &response) {
             return;
-        };
+        }
         for message in response.messages() {
             if stream.store_mut().accept_copy(message).is_err() {
                 self.mismatched = Some(node);

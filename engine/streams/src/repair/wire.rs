@@ -5,6 +5,7 @@
 //! response: [u8 version][u64 id][u64 applied][covered][corrupt][removed][unreached][messages in backup format]
 //! ```
 
+use super::NEXT_COPY_SEQ;
 use crate::backup::{next_message, push_entry};
 use crate::encoding::binary::{Reader, Writer};
 use crate::store::{Message, SeqSet};
@@ -59,6 +60,18 @@ impl Request {
 }
 
 impl Response {
+    /// Discards what the replica has said about messages, because it still has those of an earlier history.
+    pub(super) fn mark_unreached(&mut self) {
+        let has_damaged_next_copy = self.corrupt.contains(NEXT_COPY_SEQ);
+        self.messages.clear();
+        self.corrupt = SeqSet::default();
+        self.removed = SeqSet::default();
+        self.unreached = self.covered.clone();
+        if has_damaged_next_copy {
+            self.corrupt.insert(NEXT_COPY_SEQ);
+        }
+    }
+
     pub(super) fn push_message(&mut self, message: &Message<'_>) {
         push_entry(&mut self.messages, message);
     }

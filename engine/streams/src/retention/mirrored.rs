@@ -74,7 +74,7 @@ impl<B: BlockStorage> Contents<B> {
             self.store.await_message(seq, step)?;
             self.store.add_work(MESSAGE_WORK);
             let is_deleted = self.store.message(seq).ok().flatten().as_ref().is_some_and(is_deletion);
-            self.consumers.queue_marker(&subject, seq, is_deleted);
+            self.consumers.queue_marker(&subject, seq, is_deleted, self.may_lack_keys);
         }
         self.history.on_vanished(seq, &subject);
         Ok(())
@@ -123,6 +123,11 @@ impl<B: BlockStorage> Contents<B> {
         if std::mem::replace(&mut self.may_lack_keys, may_lack_keys) && !may_lack_keys {
             self.consumers.wake_all();
         }
+    }
+
+    #[inline]
+    pub(crate) fn set_has_uncopied(&mut self, has_uncopied: bool) {
+        self.has_uncopied = has_uncopied;
     }
 
     /// Notes that the message at `seq` shows its key or object as deleted, because the value could not be copied.

@@ -60,6 +60,8 @@ pub(crate) struct Contents<B: BlockStorage> {
     is_withheld: bool,
     /// The stream is a mirror that has followed removals early, so a key that has vanished may only have changed.
     may_lack_keys: bool,
+    /// The stream is a copy that may have stand-ins for values that were too large.
+    has_uncopied: bool,
     pub(crate) site_usage: SiteUsage,
 }
 
@@ -125,6 +127,7 @@ impl<B: BlockStorage> Contents<B> {
             history: History::new(seed),
             is_withheld: false,
             may_lack_keys: false,
+            has_uncopied: false,
             site_usage: SiteUsage::default(),
         }
     }
@@ -228,6 +231,7 @@ impl<B: BlockStorage> Contents<B> {
             history,
             is_withheld,
             may_lack_keys,
+            has_uncopied,
             expiry,
             ..
         } = self;
@@ -248,6 +252,7 @@ impl<B: BlockStorage> Contents<B> {
                 history,
                 is_withheld: *is_withheld,
                 may_lack_keys: *may_lack_keys,
+                has_uncopied: *has_uncopied,
                 corrections: &expiry.corrections,
             },
         )

@@ -269,6 +269,9 @@ impl<B: BlockStorage> Contents<B> {
                 released.push(seq);
             }
         });
+        if consumer.send_committed(ctx.now_ns, ctx.out) {
+            self.consumers.wake(number);
+        }
         if is_outside_filter {
             self.consumers.mark_refiltered(number);
         }

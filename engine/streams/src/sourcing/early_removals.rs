@@ -22,6 +22,9 @@ pub(super) struct EarlyRemovals {
 }
 
 impl EarlyRemovals {
+    /// A backup does not say which keys have vanished, or where the origin's end was. The next report does.
+    pub(super) const RESTORED: Self = Self { complete_seq: None, first_place: None };
+
     /// Returns what holds after a change, for a mirror that has its origin's messages up to `stored_seq`. Call before the
     /// change is applied. A second call with the same change has no further effect.
     pub(super) fn after(known: Option<Self>, change: &Change<'_>, stored_seq: u64, history: &History) -> Option<Self> {
@@ -93,12 +96,23 @@ impl Sourcing {
             }
             _ => MissingKeys::None,
         };
+        let is_copy = !self.sources.as_slice().is_empty();
+        let too_large = self.may_lack_values().then_some(&history.uncopied);
+        (store, Gaps { is_copy, lacks_chunks: self.lacks_chunks(), missing_keys, too_large })
+    }
+
+    #[inline]
+    fn lacks_chunks(&self) -> bool {
         let object_mirror = self.mirror().filter(|mirror| mirror.origin.has_objects);
         let progress = object_mirror.and_then(|mirror| self.progress.get(&mirror.origin.key));
-        let lacks_chunks = progress.is_some_and(|progress| progress.can_fetch_skipped(u64::MAX));
-        let is_copy = !self.sources.as_slice().is_empty();
-        // Unless it has skipped a chunk, an object looks deleted only because of the mirror's own limits.
-        let too_large = (is_copy && (object_mirror.is_none() || lacks_chunks)).then_some(&history.uncopied);
-        (store, Gaps { is_copy, lacks_chunks, missing_keys, too_large })
+        progress.is_some_and(|progress| progress.can_fetch_skipped(u64::MAX))
+    }
+
+    /// Returns whether a stand-in is for a value that was too large. Unless a mirror has skipped a chunk, an object looks
+    /// deleted only because of the mirror's own limits.
+    #[inline]
+    pub(super) fn may_lack_values(&self) -> bool {
+        let has_objects = self.mirror().is_some_and(|mirror| mirror.origin.has_objects);
+        !self.sources.as_slice().is_empty() && (!has_objects || self.lacks_chunks())
     }
 }

@@ -231,8 +231,7 @@ impl Sourcing {
     ) -> Result<(), Unfinished> {
         let key = body.u64();
         if key == Some(RESTORED) {
-            self.apply_restored(body);
-            return Ok(());
+            return self.apply_restored(body, contents, step);
         }
         let Some(Source { origin, subscription }) = key.and_then(|key| self.sources.get_mut(key)) else {
             return Ok(());
@@ -252,6 +251,7 @@ impl Sourcing {
             }
         }
         self.early_removals = EarlyRemovals::after(self.early_removals, &change, progress.seq, &contents.history);
+        contents.set_may_lack_keys(self.early_removals.is_some());
         let can_go_on = change.apply(progress, &mut self.swap, contents, step, ctx)?;
         if let Some(subscription) = subscription.as_mut().filter(|_| !can_go_on) {
             subscription.report_gap(ctx.out);
@@ -266,6 +266,7 @@ impl Sourcing {
     pub(crate) fn update_withholding(&self, contents: &mut Contents<impl BlockStorage>) {
         contents.set_withheld(self.is_rebuilding() && contents.store().next_copy().is_none());
         contents.set_may_lack_keys(self.early_removals.is_some());
+        contents.set_has_uncopied(!contents.history.uncopied.is_empty() && self.may_lack_values());
     }
 
     #[inline]

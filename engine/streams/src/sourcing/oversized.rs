@@ -4,7 +4,7 @@ use natsfleet_core::protocol::oversized::Oversized;
 
 use super::delivery::DeliveryMetadata;
 use crate::api::{AttachSource, Notification, NotificationKind, StreamConfig};
-use crate::query::NOT_COPIED_HEADER;
+use crate::history::NOT_COPIED_HEADER;
 
 const BUCKET_PREFIX: &str = "KV_";
 

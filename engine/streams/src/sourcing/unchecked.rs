@@ -4,8 +4,8 @@ use super::record::{RESTORED, WITH_MESSAGE_ID};
 use super::SourcedMessage;
 use crate::api::StreamContext;
 use crate::formats::{Format, Rule};
+use crate::history::is_substitute;
 use crate::publish::Ingest;
-use crate::query::is_substitute;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 

@@ -23,7 +23,6 @@ pub struct CheckpointWrites {
     page_file_bytes_min: Option<usize>,
     /// The page file that has failed its verification.
     unreadable: Option<FileName>,
-    last_seq: u64,
     /// Files that neither checkpoint refers to once the state file is written, as in `Store::obsolete`.
     obsolete: Vec<(FileName, u64)>,
     removed: Vec<FileName>,
@@ -225,7 +224,7 @@ impl<B: BlockStorage> Store<B> {
         self.obsolete = kept;
         let blocks = std::mem::take(&mut self.dirty);
         self.rewrites.syncing.clone_from(&blocks);
-        let last_seq = self.totals.last_seq;
+        self.checkpointing_seq = self.totals.last_seq;
         let (removed, removal_error) = Default::default();
         Ok(CheckpointWrites {
             indexes,
@@ -236,7 +235,6 @@ impl<B: BlockStorage> Store<B> {
             reuse,
             page_file_bytes_min,
             unreadable: None,
-            last_seq,
             obsolete,
             removed,
             removal_error,
@@ -275,7 +273,7 @@ impl<B: BlockStorage> Store<B> {
             }
         }
         writes.result.inspect_err(|_| self.checkpoints -= 1)?;
-        self.checkpointed_seq = writes.last_seq;
+        self.checkpointed_seq = self.checkpointing_seq;
         if !std::mem::replace(&mut self.has_removal_error, writes.removal_error.is_some()) {
             writes.removal_error.into_iter().for_each(|error| self.report(format!("{error}; this is retried")));
         }

@@ -216,6 +216,8 @@ pub struct Store<B: BlockStorage> {
     suspects_page_files: [bool; 2],
     /// The last sequence in the newest durable checkpoint.
     checkpointed_seq: u64,
+    /// What that becomes once the checkpoint in progress is complete.
+    checkpointing_seq: u64,
     /// The size of the full blocks' entries and of the summaries in the newest checkpoint.
     block_list_bytes: usize,
     /// The storage is writing the last checkpoint in the background.
@@ -274,6 +276,7 @@ impl<B: BlockStorage> Store<B> {
             page_files: [0, 1].map(|slot| PageFiles::new(slot, &[])),
             suspects_page_files: [false; 2],
             checkpointed_seq: 0,
+            checkpointing_seq: 0,
             is_checkpointing: false,
             exports: Vec::new(),
             captures: Vec::new(),
@@ -644,6 +647,7 @@ impl<B: BlockStorage> Store<B> {
         self.clear();
         self.totals = Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() };
         (self.examined_until, self.checkpointed_seq) = (0, 0);
+        self.checkpointing_seq = 0;
     }
 
     /// Frees the read cache.

@@ -86,6 +86,7 @@ impl<B: BlockStorage> Stream<B> {
             return Ok(());
         };
         if !cursor.is_begun {
+            self.begin_numbering(index);
             if self.replay.includes(index) {
                 self.check_replay(data)?;
             }
@@ -108,6 +109,7 @@ impl<B: BlockStorage> Stream<B> {
         self.log.set_applied(index);
         self.log.end_entry(self.contents.store());
         self.end_history_entry();
+        self.end_numbering(data);
         self.replay.on_applied(index, self.contents.store().totals().last_seq);
         self.contents.store_mut().end_plans(index);
         self.contents.store_mut().reclaim_memory();
@@ -135,7 +137,7 @@ impl<B: BlockStorage> Stream<B> {
 
     fn apply_publishes(&mut self, body: &[u8], cursor: &mut Cursor, step: Step, out: &mut Effects) -> Result<(), Halt> {
         self.report_if_traced(body, out);
-        let Self { env, contents, ingest, publisher, has_diverged, .. } = self;
+        let Self { env, contents, ingest, publisher, has_diverged, numbering, .. } = self;
         let ctx = &mut env.context(out);
         // What the dry run of a trace could not read has changed nothing.
         contents.store_mut().unpin();
@@ -144,7 +146,12 @@ impl<B: BlockStorage> Stream<B> {
             ingest.continue_pending(step, contents, ctx)?;
             publisher.prepare_expectations(&message, (&mut cursor.expected, step), contents.store_mut(), ctx.format)?;
             publisher.pin_reads(&message, step, contents.store_mut(), ctx)?;
-            publisher.publish(&message, ingest, contents, ctx);
+            let offset = cursor.record_bytes + cursor.publish_bytes;
+            let before_seq = contents.store().totals().last_seq;
+            if !numbering.was_refused(offset) {
+                publisher.publish(&message, ingest, contents, ctx);
+            }
+            numbering.on_published(&message, offset, before_seq, contents.store_mut());
             *has_diverged |= !contents.store_mut().unpin();
             contents.store_mut().forget_prepared_matches();
             cursor.publish_bytes = body.len() - messages.remaining_bytes();

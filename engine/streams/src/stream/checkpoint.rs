@@ -106,6 +106,7 @@ impl<B: BlockStorage> Stream<B> {
             reads: Default::default(),
             captured_consumers: Default::default(),
             replay: Default::default(),
+            numbering: Default::default(),
             was_converted: false,
             must_expire: false,
             running_purge: None,

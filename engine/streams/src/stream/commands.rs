@@ -105,7 +105,7 @@ impl<B: BlockStorage> Stream<B> {
     /// The response appears in [`Effects::responses`] under `request_id`, immediately or once the command is applied,
     /// and only in the submitting process.
     pub fn submit_command(&mut self, command: Command, request_id: u64, now_ns: i64, out: &mut Effects) {
-        if let Err(error) = self.check_new_watcher(&command) {
+        if let Err(error) = self.check_new_watcher(&command, now_ns) {
             return out.responses.push((request_id, Err(error)));
         }
         let done = Ok(CommandReply::Done(()));

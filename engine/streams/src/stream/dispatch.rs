@@ -259,6 +259,7 @@ impl<B: BlockStorage> Stream<B> {
         if expiry.ok().flatten().is_some_and(|due_ns| due_ns <= now_ns) {
             self.leader.propose_time(now_ns, out);
         }
+        self.propose_notes(now_ns, out);
         self.late_ttls.tick(now_ns, self.env.clock(), &mut self.contents, out);
         let is_letter_due = self.dead_letters_due_ns() <= now_ns;
         let ctx = &mut self.env.context(out);
@@ -281,7 +282,7 @@ impl<B: BlockStorage> Stream<B> {
         let expiry = self.expiry_due_ns().unwrap_or(Some(self.leader.expiry_load.due_ns()));
         let expiry = expiry.into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
         let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters_due_ns());
-        let retry = retry.min(self.late_ttls.due_ns(self.env.clock()));
+        let retry = retry.min(self.late_ttls.due_ns(self.env.clock())).min(self.notes_due_ns());
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
     }
 

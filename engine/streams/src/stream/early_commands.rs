@@ -66,7 +66,7 @@ impl<B: BlockStorage> Stream<B> {
             && self.backlog_bytes() == 0
             && !self.sourcing.is_rebuilding()
             && self.may_deliver()
-            && self.check_new_watcher(command).is_ok();
+            && self.check_new_watcher(command, now_ns).is_ok();
         let (command, reply) = match command {
             _ if !is_possible => return false,
             Command::DeleteConsumer { name } if self.is_watcher(name) => {

@@ -4,6 +4,7 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 
 use super::Stream;
 use crate::api::{ApiError, Command, DeliverPolicy, Effects};
+use crate::consumer::Failure;
 use crate::encoding::binary::Reader;
 use crate::entry::{EntryBuilder, InboundMessage};
 use crate::formats::{Format, Rule};
@@ -30,7 +31,7 @@ impl<B: BlockStorage> Stream<B> {
         let (lineage, mut encoded) = (self.contents.history.lineage(), Vec::new());
         if lineage.newest_id().is_some() {
             lineage.write(&mut encoded);
-            self.sourcing.back_up(&mut encoded);
+            self.sourcing.back_up(&self.contents.history, &mut encoded);
         }
         encoded
     }
@@ -65,18 +66,24 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Fails if the command creates a watcher that begins with the present keys, and one of them has not been copied.
-    pub(super) fn check_new_watcher(&mut self, command: &Command) -> Result<(), ApiError> {
+    /// Also fails if it resumes a watcher that has failed.
+    pub(super) fn check_new_watcher(&mut self, command: &Command, now_ns: i64) -> Result<(), ApiError> {
         let Command::CreateConsumer { name, config, .. } = command else { return Ok(()) };
         let lists_keys = matches!(config.deliver_policy, DeliverPolicy::All | DeliverPolicy::LastPerSubject);
         let is_new = self.contents.consumers().find(name).is_none() && self.contents.loading() == Loading::Idle;
-        if !(lists_keys && is_new && config.is_watcher()) {
+        if !(is_new && config.is_watcher()) {
             return Ok(());
         }
+        let failure = self.contents.consumers().failed_watchers.find(config, now_ns);
         let (store, gaps) = self.sourcing.store_with_gaps(&mut self.contents);
-        if gaps.is_copy {
-            gaps.check_values(&Filter::new(config.filters().into_iter().map(str::as_bytes)), store)?;
+        let check_values = || gaps.check_values(&Filter::new(config.filters().into_iter().map(str::as_bytes)), store);
+        match failure {
+            // The watcher has missed nothing if the key has changed since.
+            Some(Failure::TooLarge) if check_values().is_ok() => Ok(()),
+            Some(failure) => Err(failure.into()),
+            None if lists_keys && gaps.is_copy => Ok(check_values()?),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Fails while the stream is a mirror whose messages are not those up to its position in the origin.
@@ -98,8 +105,15 @@ impl<B: BlockStorage> Stream<B> {
         (differs && is_for_origin()).then_some(DIFFERS_STATUS)
     }
 
+    /// Returns whether a mirror has swapped in a new copy, or has started over, after the entry at `index`.
+    pub(crate) fn has_started_over_since(&self, index: u64) -> bool {
+        self.contents.history.has_started_over_since(index)
+    }
+
     #[inline]
     pub(super) fn end_history_entry(&mut self) {
+        let index = self.applied();
+        self.contents.history.end_entry(index);
         let last_seq = self.store().totals().last_seq;
         self.contents.history.advance_to(last_seq);
         self.sourcing.settle_early_removals();

@@ -68,6 +68,10 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     pub(super) fn apply_loss(&mut self, loss: &Loss, out: &mut Effects) {
+        // The declaration was on its way while a mirror swapped in other messages under the same sequences.
+        if self.has_started_over_since(loss.applied_max) {
+            return;
+        }
         let (found, ctx) = (self.contents.store_mut().record_loss(&loss.seqs), &mut self.env.context(out));
         found.iter().for_each(|seq| _ = self.contents.delete(seq, ctx));
         self.unreported_losses.add_all(&found);

@@ -43,6 +43,7 @@ mod late_ttls;
 mod leader;
 mod log_progress;
 mod loss;
+mod numbering;
 mod publishing;
 mod queries;
 mod reads;
@@ -97,6 +98,7 @@ pub struct Stream<B: BlockStorage> {
     reads: reads::Reads,
     captured_consumers: captures::CapturedConsumers,
     replay: replay::Replay,
+    numbering: numbering::Numbering,
     /// An entry has raised the format of earlier ones since the last `take_converted`.
     was_converted: bool,
     /// Expiry has not ended yet, and must do so before the next record is applied.

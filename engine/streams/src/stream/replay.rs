@@ -18,9 +18,9 @@ use crate::store::{BlockStorage, SeqSet, Unreadable};
 
 /// The last sequence of a stream after an entry.
 #[derive(Debug, Clone, Copy)]
-struct Outcome {
-    index: u64,
-    last_seq: u64,
+pub(super) struct Outcome {
+    pub(super) index: u64,
+    pub(super) last_seq: u64,
 }
 
 /// The progress of a replay. Not replicated.
@@ -79,19 +79,19 @@ impl Replay {
     }
 }
 
-/// Returns the fields of an entry's first `Publisher` record of this type.
-fn find_record(data: &[u8], record_type: u8) -> Option<Reader<'_>> {
-    let mut records = entry::decode(data)?.1.filter(|(kind, _)| *kind == RecordKind::Publisher);
-    records.find_map(|(_, body)| body.strip_prefix(&[record_type])).map(Reader)
+/// Iterates over the fields of an entry's `Publisher` records of this type.
+pub(super) fn find_records(data: &[u8], record_type: u8) -> impl Iterator<Item = Reader<'_>> {
+    let records = entry::records_of(data).filter(|(kind, _)| *kind == RecordKind::Publisher);
+    records.filter_map(move |(_, body)| body.strip_prefix(&[record_type])).map(Reader)
 }
 
 /// Returns what [`Replay::propose_extent`] has put into an entry, or 0.
 pub(super) fn replayed_until(data: &[u8]) -> u64 {
-    find_record(data, REPLAYED_RECORD).and_then(|mut fields| fields.u64()).unwrap_or(0)
+    find_records(data, REPLAYED_RECORD).next().and_then(|mut fields| fields.u64()).unwrap_or(0)
 }
 
-fn recorded_outcome(data: &[u8]) -> Option<Outcome> {
-    let mut fields = find_record(data, OUTCOME_RECORD)?;
+pub(super) fn recorded_outcome(data: &[u8]) -> Option<Outcome> {
+    let mut fields = find_records(data, OUTCOME_RECORD).next()?;
     Some(Outcome { index: fields.u64()?, last_seq: fields.u64()? })
 }
 
@@ -111,7 +111,9 @@ impl<B: BlockStorage> Stream<B> {
         let (index, last_seq) = (self.applied(), self.store().totals().last_seq);
         // A stream with a backlog may be in the middle of an entry.
         let is_recordable = self.format().has(Rule::RECORDED_OUTCOMES) && self.backlog_bytes() == 0;
-        if last_seq != self.replay.recorded_seq && is_recordable && !entry.has_only_time() {
+        self.record_notes(entry);
+        let is_needed = last_seq != self.replay.recorded_seq || (last_seq > 0 && self.must_repeat_outcome(entry));
+        if is_needed && is_recordable && !entry.has_only_time() {
             self.replay.recorded_seq = last_seq;
             entry.push_record(RecordKind::Publisher, |body| {
                 Writer(body).u8(OUTCOME_RECORD);
@@ -127,6 +129,11 @@ impl<B: BlockStorage> Stream<B> {
         let Some(own) = self.replay.last_seq_at(first.index).filter(|&own| own != first.last_seq) else {
             return Ok(());
         };
+        // Only the end of a gap is known, so an outcome from within it can be ahead.
+        if own < first.last_seq && self.follows_gap(first.index + 1) && self.store().totals().last_seq >= first.last_seq
+        {
+            return Ok(());
+        }
         if self.replay.goes_on {
             self.skip_sequences(first.last_seq.saturating_sub(own));
             return Ok(());
@@ -143,12 +150,26 @@ impl<B: BlockStorage> Stream<B> {
     /// Leaves out the sequences that the replay has failed to assign, so that later messages keep theirs. The messages of
     /// a mirror or a restore bring their sequences with them, and a mirror copies the missing ones again.
     fn skip_sequences(&mut self, count: u64) {
+        if self.skip_lost(count) {
+            self.replay.outcomes.iter_mut().for_each(|outcome| outcome.last_seq += count);
+        }
+    }
+
+    /// Leaves out the sequences of the messages in a gap of the log, which has ended with the entry at `index`.
+    pub(super) fn pass_gap(&mut self, index: u64, count: u64) {
+        if self.skip_lost(count) {
+            self.replay.on_applied(index, self.store().totals().last_seq);
+            self.replay.has_gone_on = true;
+        }
+    }
+
+    fn skip_lost(&mut self, count: u64) -> bool {
         if count == 0 || !self.config().mirror.is_null() || self.contents.loading() != Loading::Idle {
-            return;
+            return false;
         }
         let skipped = self.store_mut().skip_lost(count);
         self.unreported_losses.add_all(&skipped);
-        self.replay.outcomes.iter_mut().for_each(|outcome| outcome.last_seq += count);
+        true
     }
 
     /// Returns the last sequence that the replay should have reached, if it has stopped because it did not.

@@ -15,22 +15,27 @@ impl Group {
         settings["subjects"] = json!([]);
         settings["mirror"] = json!({"name": "KV_a"});
         let mut group = Self::new(count, settings);
+        group.collect("m");
+        group
+    }
+
+    /// Begins a next copy with three messages whose payloads have this prefix.
+    fn collect(&mut self, prefix: &str) {
         let mut rebuild = vec![REBUILD];
         HistoryNotice { lineage: Lineage::default(), pending: 0, reports_after: None, corrections: Vec::new() }
             .write(&mut rebuild);
-        group.commit_for_origin(RecordKind::Origin, &rebuild);
+        self.commit_for_origin(RecordKind::Origin, &rebuild);
         for seq in 1..=3 {
             let mut record = Vec::new();
             Writer(&mut record).u64(seq);
             record.extend_from_slice(&SECOND.to_le_bytes());
             Writer(&mut record).string(b"");
-            let payload = format!("m-{seq}.");
+            let payload = format!("{prefix}-{seq}.");
             InboundMessage { subject: b"a.1", payload: payload.as_bytes(), ..InboundMessage::default() }
                 .write(&mut record);
-            group.commit_for_origin(RecordKind::Sourced, &record);
+            self.commit_for_origin(RecordKind::Sourced, &record);
         }
-        group.restart(|_| {});
-        group
+        self.restart(|_| {});
     }
 
     fn commit_for_origin(&mut self, kind: RecordKind, rest: &[u8]) {
@@ -123,4 +128,21 @@ fn compression_keeps_the_refused_records_that_a_replay_of_the_swap_reads() {
     let stream = &group.nodes[0].stream;
     assert_eq!((stream.stall(), stream.messages()), (None, 2));
     assert_eq!(stream.running_hash(), group.reference.running_hash());
+}
+
+#[test]
+fn repair_takes_no_message_from_a_peer_that_has_yet_to_swap() {
+    let mut group = Group::collecting(2, json!({}));
+    group.swap();
+    let late = group.nodes.pop().unwrap();
+    group.collect("n");
+    group.swap();
+    group.restart(|nodes| nodes[0].disk.flip("n-2."));
+    group.nodes.push(late);
+    assert!(group.nodes[0].stream.message(2).is_err());
+    group.run();
+    assert!(group.nodes[0].stream.message(2).is_err(), "the peer has only m-2, and the loss is not certain");
+    group.crash(1, None);
+    group.run();
+    assert_eq!(group.nodes[0].stream.message(2).unwrap().unwrap().payload, b"n-2.");
 }

@@ -94,6 +94,16 @@ pub(super) fn recover(on_disk: &MemoryBlocks) -> (String, usize) {
 }
 
 #[test]
+fn checkpoint_from_before_a_new_start_covers_no_later_message() {
+    let mut store = store_with(100);
+    assert_eq!(store.start_checkpoint(b"first"), None);
+    store.start_over();
+    append(&mut store, 50);
+    assert_eq!(store.finish_checkpoint(true), Some(Ok(())));
+    assert_eq!(store.checkpointed_seq(), 0);
+}
+
+#[test]
 fn checkpoint_holds_the_state_at_its_start() {
     let mut store = store_with(100);
     assert_eq!(store.start_checkpoint(b"first"), None);

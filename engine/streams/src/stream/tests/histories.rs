@@ -7,17 +7,22 @@ use crate::api::{ClockCorrection, WallClock};
 use crate::entry::{EntryBuilder, InboundMessage};
 use crate::formats::Format;
 use crate::history::{Notice, RemovalNotice};
+use crate::sourcing::SourcedMessage;
 use crate::stream::{decode_messages, InboundKind, Stream};
 
 fn bucket() -> Harness {
-    let mut origin = Harness::new(json!({"name": "KV_a", "max_msgs_per_subject": 1}));
+    bucket_named("KV_a", "a.>")
+}
+
+pub(super) fn bucket_named(name: &str, subjects: &str) -> Harness {
+    let mut origin = Harness::new(json!({"name": name, "subjects": [subjects], "max_msgs_per_subject": 1}));
     let mut entry = EntryBuilder::new(origin.now_ns);
     origin.stream.record_epoch(&mut entry, Format::NEWEST);
     origin.commit(entry);
     origin
 }
 
-fn copy_with(settings: Value) -> Harness {
+pub(super) fn copy_with(settings: Value) -> Harness {
     let mut copy = Harness::new(settings);
     copy.commit(EntryBuilder::new(copy.now_ns));
     copy
@@ -28,7 +33,7 @@ fn mirror() -> Harness {
 }
 
 /// Replaces the copy's consumer, as the control plane would.
-fn connect(origin: &mut Harness, copy: &mut Harness, filter: &str) {
+pub(super) fn connect(origin: &mut Harness, copy: &mut Harness, filter: &str) {
     let view = copy.query(json!({"sources": {}}))[0].take();
     let config = json!({
         "deliver_subject": "to", "direct": true, "filter_subject": filter, "deliver_policy": "by_start_sequence",
@@ -45,7 +50,7 @@ fn connect(origin: &mut Harness, copy: &mut Harness, filter: &str) {
 }
 
 /// Passes on what the origin sends within a second, and returns the removal notices.
-fn carry(origin: &mut Harness, copy: &mut Harness) -> Vec<RemovalNotice> {
+pub(super) fn carry(origin: &mut Harness, copy: &mut Harness) -> Vec<RemovalNotice> {
     origin.run();
     origin.advance(SECOND);
     let (sent, mut notices) = (std::mem::take(&mut origin.out.outgoing), Vec::new());
@@ -135,6 +140,24 @@ pub(super) fn restart(mut harness: Harness) -> Harness {
     harness
 }
 
+/// Returns a stream with these settings that has the messages and the history of a backup of `copy`.
+pub(super) fn restore(copy: &mut Harness, settings: Value) -> Harness {
+    let mut entry = EntryBuilder::new(copy.now_ns);
+    copy.stream.record_epoch(&mut entry, Format::NEWEST);
+    copy.commit(entry);
+    let history = copy.query(json!({"capture": {"id": 1, "with_consumers": false}}))["history"].take();
+    let mut restored = copy_with(settings);
+    for seq in copy.seqs() {
+        let message = copy.stream.store_mut().message(seq).unwrap().unwrap();
+        SourcedMessage::restored(message).propose(&mut restored.out);
+    }
+    restored.run();
+    restored.stream.store_mut().skip_to(copy.stream.store().totals().last_seq);
+    restored.command(json!({"end_batch": {"history": history}})).unwrap();
+    restored.command(json!({"end_batch": {}})).unwrap();
+    restored
+}
+
 /// Returns whether a new watcher and two kinds of batched get are refused.
 pub(super) fn refuses_listings(copy: &mut Harness, filter: &str) -> [bool; 3] {
     let config = json!({
@@ -181,6 +204,29 @@ fn watcher_gets_no_marker_for_a_key_that_has_only_changed() {
     carry(&mut origin, &mut copy);
     let updates: Vec<String> = copy.sent().into_iter().filter(|sent| sent.0 == "inbox").map(|sent| sent.3).collect();
     assert_eq!(updates, ["new"]);
+}
+
+#[test]
+fn watcher_fails_if_the_mirror_loses_a_key_that_it_has_yet_to_list() {
+    let (mut origin, mut copy) = copied_bucket();
+    let config = json!({"ack_policy": "none", "mem_storage": true, "deliver_policy": "last_per_subject"});
+    copy.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap();
+    erase_ahead(&mut origin, &mut copy);
+    copy.sent();
+    let sent = copy.fetch(r#"{"batch":9,"no_wait":true,"expires":1000000000}"#);
+    assert!(sent[0].2.starts_with("NATS/1.0 409 Message Not Copied Yet"), "{sent:?}");
+}
+
+#[test]
+fn restored_mirror_does_not_call_a_key_absent_that_it_lacked() {
+    let (mut origin, mut copy) = copied_bucket();
+    erase_ahead(&mut origin, &mut copy);
+    let mut restored = restore(&mut copy, json!({"subjects": [], "mirror": {"name": "KV_a"}}));
+    assert_eq!(get_status(&mut restored, "a.1"), "NATS/1.0 500 Message Not Copied Yet");
+    connect(&mut origin, &mut restored, "");
+    carry(&mut origin, &mut restored);
+    assert_eq!(get_status(&mut restored, "a.1"), "NATS/1.0");
+    assert_eq!(get_status(&mut restored, "a.2"), "NATS/1.0 404 Message Not Found");
 }
 
 /// Sets the clock of a stream that has a message forward, and records that it was behind.

@@ -175,20 +175,47 @@ fn retention_keeps_the_messages_that_were_passed_over() {
 }
 
 #[test]
-fn new_leader_waits_and_confirms_no_ack_for_a_delivery_that_the_log_lacks() {
+fn no_worker_has_a_delivery_that_a_new_leader_does_not_know() {
     let mut harness = Harness::with_keys("xxy", json!({}), json!({}));
     assert_eq!(harness.available(), [1, 3]);
     harness.answer(1, "+ACK");
     harness.run();
     harness.pull("inbox", "1");
     harness.stream.deliver(harness.now_ns, &mut harness.out);
+    assert!(decode_messages(&harness.out.outgoing).all(|message| message.reply.is_empty()));
+    harness.now_ns += 20 * SECOND;
     harness.lose_leader();
-    harness.answer(2, "+ACK");
-    harness.pull("inbox", "1");
-    assert_eq!(harness.sent(), []);
-    assert!(harness.consumer_info()["held_back"].as_str().unwrap().starts_with("a new leader"));
+    assert_eq!(harness.available(), [2]);
+    harness.advance(29 * SECOND);
+    assert_eq!(harness.available(), [0; 0], "the worker of message 3 has a whole ack wait");
     harness.advance(2 * SECOND);
-    assert_eq!(harness.sent().iter().map(seq_of).collect::<Vec<_>>(), [2]);
+    assert_eq!(harness.available(), [2, 3]);
+}
+
+#[test]
+fn wait_for_the_log_is_no_part_of_the_ack_wait_and_no_status_overtakes_it() {
+    let mut harness = Harness::with_keys("x", json!({}), json!({}));
+    harness.pull("inbox", r#"{"batch":2,"expires":40000000000}"#);
+    for wait_s in [0, 35, 10] {
+        harness.now_ns += wait_s * SECOND;
+        harness.stream.tick(harness.now_ns, &mut harness.out);
+        harness.stream.deliver(harness.now_ns, &mut harness.out);
+    }
+    assert!(harness.out.outgoing.is_empty());
+    let [delivery, status] = &harness.sent()[..] else { panic!("the message is sent once") };
+    assert!(seq_of(delivery) == 1 && status.2.starts_with("NATS/1.0 408"));
+    harness.advance(29 * SECOND);
+    assert_eq!(harness.available(), [0; 0]);
+}
+
+#[test]
+fn leader_that_steps_down_ends_the_pulls_whose_deliveries_wait_for_the_log() {
+    let mut harness = Harness::with_keys("x", json!({}), json!({}));
+    harness.pull("inbox", "1");
+    harness.stream.deliver(harness.now_ns, &mut harness.out);
+    harness.stream.set_leader(false, harness.now_ns, &mut harness.out);
+    let sent: Vec<String> = decode_messages(&harness.out.outgoing).map(|message| text(message.headers)).collect();
+    assert_eq!(sent, ["NATS/1.0 409 Leadership Change\r\n\r\n"]);
 }
 
 #[test]
@@ -249,16 +276,22 @@ struct Observer {
     /// The messages that the consumer selects and whose ack is not confirmed, with their keys.
     open: BTreeMap<u64, u64>,
     held: BTreeSet<u64>,
+    /// The messages that the stream has removed. A delivery that was waiting for the log is still sent.
+    removed: BTreeSet<u64>,
 }
 
 impl Observer {
     fn observe(&mut self, harness: &mut Harness) {
-        self.open.retain(|&seq, _| harness.stream.store().contains(seq));
+        self.removed.extend(self.open.keys().filter(|&&seq| !harness.stream.store().contains(seq)));
+        self.open.retain(|seq, _| !self.removed.contains(seq));
         for message in decode_messages(&harness.out.outgoing).filter(|message| !message.is_probe) {
             if let Some(seq) = text(message.subject).strip_prefix("done.") {
                 self.open.remove(&seq.parse().unwrap());
             } else if let Some(seq) = text(message.reply).split('.').nth(5) {
                 let seq = seq.parse().unwrap();
+                if self.removed.contains(&seq) {
+                    continue;
+                }
                 let key = self.open.get(&seq).unwrap_or_else(|| panic!("{seq} is delivered although it is done"));
                 assert_eq!(self.open.iter().find(|(_, other)| *other == key), Some((&seq, key)));
                 self.held.insert(seq);

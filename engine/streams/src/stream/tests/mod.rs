@@ -16,6 +16,7 @@ mod holds;
 mod key_order;
 mod long_reads;
 mod many_pending;
+mod numbering;
 mod oversized;
 mod page_files;
 mod publish_formats;

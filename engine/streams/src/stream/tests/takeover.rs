@@ -1,9 +1,11 @@
 //! What clients get when a leader stops or crashes.
 
+use natsfleet_core::protocol::confined_header::SET_ASIDE_BLOCK;
 use serde_json::{json, Value};
 
 use super::{text, Harness, Message, SECOND};
 use crate::api::Note;
+use crate::entry::InboundMessage;
 use crate::stream::{decode_messages, Effects, InboundKind};
 
 const LONG_PULL: &str = r#"{"batch":5,"expires":600000000000}"#;
@@ -55,7 +57,7 @@ impl Harness {
 
     /// Returns the inboxes for which the router is to report a subscriber.
     fn awaited_inboxes(&self) -> Vec<String> {
-        let probes = decode_messages(&self.out.outgoing).filter(|each| each.is_probe && each.payload == [1]);
+        let probes = decode_messages(&self.out.outgoing).filter(|each| each.is_probe && each.payload == [1, 2]);
         probes.map(|probe| text(probe.subject)).collect()
     }
 
@@ -251,4 +253,30 @@ fn ack_with_another_timestamp_is_no_proof_of_a_delivery() {
     let forged = (String::new(), "$JS.ACK.S.c.1.1.1.1700000000000000000.0".to_string(), String::new(), String::new());
     assert!(!successor.is_confirmed(&forged));
     assert_eq!(successor.counted_payloads(), ["1x1"]);
+}
+
+#[test]
+fn confined_pull_that_is_set_aside_gets_no_closing_status() {
+    let mut leader = Harness::leading(json!({}));
+    leader.pull("plain", LONG_PULL);
+    let request = InboundMessage {
+        subject: b"$JS.API.CONSUMER.MSG.NEXT.S.c",
+        reply: b"stored",
+        headers: SET_ASIDE_BLOCK,
+        payload: LONG_PULL.as_bytes(),
+        tag: 0,
+    };
+    leader.stream.handle_inbound(InboundKind::Pull, request, leader.now_ns, &mut leader.out);
+    leader.command(json!({"delete_consumer": {"name": "c"}})).unwrap();
+    assert_eq!(leader.statuses(), ["plain: 409 Consumer Deleted"]);
+}
+
+#[test]
+fn inbox_of_a_crashed_process_is_told_only_once_the_router_has_checked_it() {
+    let mut leader = Harness::new(json!({}));
+    leader.command(json!({"end_inherited_pulls": {}})).unwrap();
+    let watch = decode_messages(&leader.out.outgoing).find(|each| each.is_probe).unwrap().watch;
+    leader.inject(InboundKind::InboxGone, "a", "", &[&watch.to_le_bytes()[..], &[1]].concat());
+    assert!(decode_messages(&leader.out.outgoing).all(|each| each.is_probe));
+    assert_eq!(leader.statuses(), [format!("a: {CHANGE}")]);
 }
