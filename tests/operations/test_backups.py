@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from natsfleet.shared.backup.archive import END, MAGIC, encode_entry
-from natsfleet.shared.backup.reader import StreamBounds, open_backup, split_batches
+from natsfleet.shared.backup.reader import BATCH_BYTES, JOINED_BATCH_BYTES, StreamBounds, open_backup, split_batches
 from natsfleet.shared.backup.requests import Fragment
 from natsfleet.shared.engine.native import S2Session
 from natsfleet.shared.wire.jetstream_values import STAGED_KEY
@@ -20,6 +20,14 @@ async def copy_by_backup(nats, source, target, streams=STREAMS):
     for stream in streams:
         await nats.run("-s", url(source), "stream", "backup", stream, stream, "--no-progress")
         await nats.run("-s", url(target), "stream", "restore", stream, "--no-progress")
+
+
+@pytest.mark.parametrize(("size", "expected_bytes"), [(500, BATCH_BYTES), (5000, JOINED_BATCH_BYTES)])
+def test_only_large_messages_are_joined_into_larger_batches(size, expected_bytes):
+    entries = b"".join(encode_entry("a", bytes(size), seq=seq) for seq in range(1, (7 << 20) // size))
+    batches = [batch.entries for batch in split_batches([entries, END], joins_large=True)]
+    assert b"".join(batches) == entries
+    assert expected_bytes - size < len(batches[0]) <= expected_bytes
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -14,9 +14,12 @@ use crate::sys::lock;
 
 /// Sizes that are cached. The system allocator reuses smaller blocks well, and grows larger ones without copying.
 const CACHED_BYTES: std::ops::RangeInclusive<usize> = (128 << 10)..=(32 << 20);
+/// A zeroed block up to this size is most likely the buffer of a read, which fills all of it.
+const CLEARED_BYTES_MAX: usize = 4 << 20;
 /// The alignment of every cached block.
 const ALIGN: usize = 16;
-const BLOCKS_MAX: usize = 128;
+/// The entries of one large WAL write are freed together, and a few hundred of them must fit.
+const BLOCKS_MAX: usize = 512;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 const SORTING_BYTES: usize = 32 << 10;
 const SORTS_PER_STEP: usize = 2;
@@ -175,10 +178,17 @@ unsafe impl GlobalAlloc for CachingAllocator {
         CACHE.take(|block| block.bytes == layout.size()).map_or_else(|| System.alloc(layout), |block| block.address)
     }
 
-    /// Bypasses the cache, because fresh zero pages take no memory until they are written.
+    /// A large block bypasses the cache, because fresh zero pages take no memory until they are written.
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        System.alloc_zeroed(block_layout(layout).unwrap_or(layout))
+        let Some(rounded) = block_layout(layout) else { return System.alloc_zeroed(layout) };
+        if rounded.size() <= CLEARED_BYTES_MAX {
+            if let Some(block) = CACHE.take(|block| block.bytes == rounded.size()) {
+                block.address.write_bytes(0, layout.size());
+                return block.address;
+            }
+        }
+        System.alloc_zeroed(rounded)
     }
 
     #[inline]

@@ -107,6 +107,7 @@ fn fixed_seed_range_passes() {
     );
     assert!(sum.replica_reads as u64 > 50 * EXTRA_SEEDS, "{sum:?}");
     assert!(sum.durability_checks as u64 > EXTRA_SEEDS && sum.payload_files as u64 > EXTRA_SEEDS, "{sum:?}");
+    assert!(sum.preparations > 0, "{sum:?}");
 }
 
 #[test]
@@ -138,5 +139,5 @@ fn sync_intervals_lose_only_reported_tails() {
     for seed in 0..60 {
         sum.add(simulate_sync_intervals(seed).unwrap_or_else(|failure| panic!("{failure}")));
     }
-    assert!(sum.recoveries > 0 && sum.lost_tails > 0, "{sum:?}");
+    assert!(sum.recoveries > 0 && sum.lost_tails > 0 && sum.payload_files > 0, "{sum:?}");
 }

@@ -285,7 +285,7 @@ class BackupTransfers:
                 check_batch_size(estimate_size(letter), max_payload=self._max_payload())
             check_batch_size(max(map(len, backup.supplements), default=0), max_payload=self._max_payload())
             await add_supplements(find_corrections(backup.supplements))
-            reader = split_batches(backup.data)
+            reader = split_batches(backup.data, joins_large=True)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload())
                 await store(batch.entries)

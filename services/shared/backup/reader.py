@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 BATCH_BYTES: Final = 768 << 10
+JOINED_BATCH_BYTES: Final = 4 * BATCH_BYTES
+"""The engine writes a batch of this size once, as a payload file, if its messages are large."""
+_LARGE_MESSAGE_BYTES: Final = 1 << 10
 ENTRY_BYTES_MAX: Final = 80 << 20
 """Larger than the highest allowed `max_payload`."""
 TAR_MEMBER_BYTES_MAX: Final = 512 << 20
@@ -148,19 +151,32 @@ def rewrite_messages(source: IO[bytes], target: IO[bytes], rewrite: Callable[[by
     target.write(session.compress(END))
 
 
-def split_batches(data: Iterable[bytes], *, after: int = 0) -> Iterator[Batch]:
-    """Split entries into batches of about `BATCH_BYTES`, skipping sequences up to `after`."""
+def split_batches(data: Iterable[bytes], *, after: int = 0, joins_large: bool = False) -> Iterator[Batch]:
+    """Split entries into batches of about `BATCH_BYTES`, skipping sequences up to `after`.
+
+    With `joins_large`, a batch of large messages has about `JOINED_BATCH_BYTES`.
+    """
     buffer = b""
-    for chunk in data:
-        for offset in range(0, len(chunk), BATCH_BYTES):
-            buffer += chunk[offset : offset + BATCH_BYTES]
-            summary = summarize_entries(buffer, after=after)
-            if summary.messages:
-                yield Batch(buffer[summary.start : summary.end], summary)
-            buffer, after = buffer[summary.end :], summary.last_seq
-            _check_entry_size(len(buffer))
+    for piece, is_last in _split_pieces(data):
+        buffer += piece
+        summary = summarize_entries(buffer, after=after)
+        is_large = summary.end - summary.start >= summary.messages * _LARGE_MESSAGE_BYTES
+        if joins_large and is_large and not is_last and len(buffer) < JOINED_BATCH_BYTES:
+            continue
+        if summary.messages:
+            yield Batch(buffer[summary.start : summary.end], summary)
+        buffer, after = buffer[summary.end :], summary.last_seq
+        _check_entry_size(len(buffer))
     if not buffer.startswith(END):
         raise ValueError("unexpected EOF")
+
+
+def _split_pieces(data: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:
+    """Yield pieces of at most `BATCH_BYTES`, each with whether it is the last one."""
+    for chunk in data:
+        for offset in range(0, len(chunk), BATCH_BYTES):
+            yield chunk[offset : offset + BATCH_BYTES], False
+    yield b"", True
 
 
 def _check_entry_size(size: int) -> None:

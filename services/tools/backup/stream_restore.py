@@ -12,7 +12,7 @@ import trio
 
 from natsfleet.shared.backup.archive import END, HISTORY_FORMAT_MIN, encode_entry
 from natsfleet.shared.backup.letters import LETTERS_FORMAT_MIN, SUPPLEMENTS_FORMAT_MIN, split_letters, split_supplements
-from natsfleet.shared.backup.reader import split_batches
+from natsfleet.shared.backup.reader import BATCH_BYTES, JOINED_BATCH_BYTES, split_batches
 from natsfleet.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
@@ -110,10 +110,12 @@ async def fill(
 
     resumed_seq = (await load(js, staged, ImportBatch())).last_seq
     verifying = trio.Semaphore(1)
+    # A batch that needs fragments travels alone, which costs more than a second write of its messages.
+    joins_large = js.client.info.max_payload > JOINED_BATCH_BYTES + BATCH_BYTES
     async with open_tasks() as tasks:
 
         async def load_chunk(chunk: Chunk, entries: bytes) -> None:
-            await load_messages(js, staged, split_batches([entries, END], after=resumed_seq))
+            await load_messages(js, staged, split_batches([entries, END], after=resumed_seq, joins_large=joins_large))
             await verifying.acquire()
             tasks.start_soon(verify, chunk, entries)
 

@@ -28,6 +28,11 @@ pub fn is_direct(file: &File) -> bool {
     fcntl_getfl(file).is_ok_and(|flags| flags.contains(OFlags::DIRECT))
 }
 
+/// Makes later writes bypass the page cache. Returns false if the file system refuses that.
+pub fn begin_direct(file: &File) -> bool {
+    fcntl_setfl(file, OFlags::DIRECT).is_ok()
+}
+
 /// Makes later writes go through the page cache. If this fails, they report the error.
 pub fn end_direct(file: &File) {
     _ = fcntl_setfl(file, OFlags::empty());

@@ -169,7 +169,7 @@ impl Replica {
     /// Returns the last entry that a read must wait for. One that is not in the log yet counts as `u64::MAX`.
     pub(crate) fn awaited_index(&self, raft: &Raft, dependency: &Dependency) -> Option<u64> {
         let unproposed = self.entry.iter().map(EntryBuilder::as_bytes).chain(self.queued.iter().map(Vec::as_slice));
-        let logged = raft.unapplied(self.stream.setup().group).map(|entry| (entry.index, entry.data));
+        let logged = raft.unapplied(self.stream.setup().group).map(|entry| (entry.index, entry.data.as_slice()));
         self.stream.find_awaited(dependency, unproposed.map(|data| (u64::MAX, data)).chain(logged))
     }
 

@@ -102,7 +102,7 @@ impl StreamWorker {
     fn count_in_flight(&self, group: u32) -> Option<u64> {
         let replica = self.replicas.get(group)?;
         let entries = || {
-            let logged = self.raft.unapplied(group).map(|entry| entry.data);
+            let logged = self.raft.unapplied(group).map(|entry| entry.data.as_slice());
             replica.open_bytes().into_iter().chain(logged).chain(self.replicas.queued_entries(group))
         };
         let add = |bytes: usize, entry: &[u8]| Some(bytes + entry.len()).filter(|&sum| sum <= COUNTED_BYTES_MAX);

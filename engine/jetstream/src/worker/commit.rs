@@ -27,7 +27,7 @@ use crate::worker::StreamWorker;
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// A stream adds this much to one write only if its publishers are faster than the disk. Compaction leaves a block of this
 /// size alone.
-const PLAN_LIMITS: PlanLimits = PlanLimits { file_bytes_min: 2 << 20, message_bytes_min: 4 << 10 };
+const PLAN_LIMITS: PlanLimits = PlanLimits { file_bytes_min: 2 << 20, message_bytes_min: 1 << 10 };
 
 impl StreamWorker {
     /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
@@ -282,6 +282,12 @@ impl PayloadPlanner for BlockPlanner<'_> {
             PLAN_LIMITS.file_bytes_min
         } else {
             usize::MAX
+        }
+    }
+
+    fn prepare(&mut self, group: u32, entries: &[UnappliedEntry<'_>]) {
+        if let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.is_stopped) {
+            replica.stream_mut().draft_blocks(entries, PLAN_LIMITS);
         }
     }
 

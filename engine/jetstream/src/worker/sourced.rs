@@ -67,8 +67,11 @@ impl StreamWorker {
 
     fn is_behind(&self, group: u32) -> bool {
         self.replicas.get(group).is_some_and(|replica| {
-            let unapplied =
-                self.raft.unapplied(group).map(|entry| entry.data).chain(self.replicas.queued_entries(group));
+            let unapplied = self
+                .raft
+                .unapplied(group)
+                .map(|entry| entry.data.as_slice())
+                .chain(self.replicas.queued_entries(group));
             let bytes: usize = unapplied.map(<[u8]>::len).sum();
             replica.is_leader() && bytes + replica.queued_bytes() >= UNAPPLIED_BYTES_MAX
         })

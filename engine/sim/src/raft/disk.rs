@@ -220,7 +220,7 @@ impl WalFiles for Disk {
             self.deferred.push_back(Deferred::WritePayloads(files.to_vec()));
             return Ok(());
         }
-        for PayloadFile { name, content } in files {
+        for PayloadFile { name, content, .. } in files {
             let fault = self.check();
             let written = if fault.is_ok() { content.len() } else { content.len() / 2 };
             assert!(self.payloads.insert(*name, content[..written].to_vec()).is_none(), "{name} was written twice");

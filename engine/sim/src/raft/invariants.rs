@@ -25,6 +25,7 @@ pub struct InvariantChecker {
     pub elections: usize,
     pub snapshots: usize,
     pub payload_files: usize,
+    pub preparations: usize,
     /// Completed membership changes.
     pub membership_changes: Vec<Membership>,
     /// Index and term of entries just applied for the first time, and so acknowledged.

@@ -95,15 +95,25 @@ impl Stream {
 }
 
 /// Asks the real streams for payload files.
-struct Planner<'a>(&'a mut BTreeMap<GroupId, Stream>);
+struct Planner<'a> {
+    streams: &'a mut BTreeMap<GroupId, Stream>,
+    preparations: &'a mut usize,
+}
 
 impl PayloadPlanner for Planner<'_> {
     fn bytes_min(&self) -> usize {
         PLAN_LIMITS.file_bytes_min
     }
 
+    fn prepare(&mut self, group: GroupId, entries: &[UnappliedEntry<'_>]) {
+        if let Some(real) = self.streams.get_mut(&group).and_then(|stream| stream.real.as_mut()) {
+            real.draft_blocks(entries);
+            *self.preparations += 1;
+        }
+    }
+
     fn plan(&mut self, group: GroupId, entries: &[UnappliedEntry<'_>]) -> Vec<PayloadPlan> {
-        let real = self.0.get_mut(&group).and_then(|stream| stream.real.as_mut());
+        let real = self.streams.get_mut(&group).and_then(|stream| stream.real.as_mut());
         real.map_or_else(Vec::new, |real| real.plan_blocks(entries))
     }
 }
@@ -268,7 +278,11 @@ impl Node {
         raft.files().continue_reads();
         let (mut ready, mut packets) = (Ready::default(), Vec::new());
         raft.take_early_packets(now_ns, &mut packets);
-        raft.ready_with(now_ns, &mut ready, &mut Planner(&mut self.streams));
+        raft.ready_with(
+            now_ns,
+            &mut ready,
+            &mut Planner { streams: &mut self.streams, preparations: &mut checker.preparations },
+        );
         if !self.crash_pending {
             packets.append(&mut ready.packets);
             self.handle_ready(ready, now_ns, checker)?;

@@ -9,6 +9,7 @@
 //! - no entry that an unaffected replica had applied is missing;
 //! - a returning replica with applied entries that the group has lost was quarantined, within seconds.
 
+mod payloads;
 mod sync_intervals;
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use std::collections::BTreeSet;
 use natsfleet_streams::raft::{GroupId, MultiRaft, Notice, RaftConfig, Ready, SnapshotChunk, SnapshotEvent, SyncRule};
 use natsfleet_streams::wal::FileError;
 
+use self::payloads::Planner;
 pub use self::sync_intervals::simulate_sync_intervals;
 use super::disk::Disk;
 use super::network::{Network, NetworkFaults, Packet};
@@ -97,7 +99,8 @@ impl Node {
         let (Some(raft), mut ready) = (&mut self.raft, Ready::default()) else { return Vec::new() };
         raft.files().now_ns = now_ns;
         raft.tick(now_ns);
-        raft.ready(now_ns, &mut ready);
+        raft.ready_with(now_ns, &mut ready, &mut Planner);
+        outcome.payload_files += ready.payload_files.len();
         self.store.is_copy &= raft.fault().is_some();
         for snapshot in ready.snapshots {
             match snapshot {
@@ -122,8 +125,8 @@ impl Node {
         for entry in ready.committed {
             if entry.index > self.applied.index {
                 self.applied.index = entry.index;
-                self.applied.values.extend(values_of(&entry.data));
-                acknowledged.extend(values_of(&entry.data).filter(|_| !self.is_offline));
+                self.applied.values.extend(values_of(&entry.data).take(1));
+                acknowledged.extend(values_of(&entry.data).take(1).filter(|_| !self.is_offline));
             }
         }
         outcome.recoveries += ready.notices.iter().filter(|notice| matches!(notice, Notice::Recovered { .. })).count();
@@ -148,6 +151,8 @@ struct Cluster {
     /// Abandoned nodes are partitioned instead of stopped.
     keeps_abandoned_running: bool,
     change_id: u64,
+    /// How often an entry repeats its value. Large entries get payload files.
+    value_copies: usize,
     /// The sync interval of most entries, and that of the nodes.
     entry_interval_ns: u64,
     node_interval_ns: u64,
@@ -181,6 +186,7 @@ impl Cluster {
             action: Action::Wipe,
             keeps_abandoned_running: seed % 2 == 1,
             change_id: 0,
+            value_copies: 1,
             entry_interval_ns: 0,
             node_interval_ns: 0,
             acknowledged: BTreeSet::new(),
@@ -263,7 +269,8 @@ impl Cluster {
                     0 => SyncRule::ByNode,
                     interval_ns => SyncRule::Within { interval_ns },
                 };
-                let _result = raft.propose_with_rule(GROUP, value.to_le_bytes().to_vec(), rule, self.now_ns);
+                let entry = value.to_le_bytes().repeat(self.value_copies);
+                let _result = raft.propose_with_rule(GROUP, entry, rule, self.now_ns);
             }
             node.check_invariants()?;
             for (to, bytes) in node.poll(self.now_ns, &mut self.acknowledged, &mut self.outcome) {

@@ -115,6 +115,13 @@ impl SimStream {
         &self.files
     }
 
+    /// Begins the payload files for the entries that wait for a write in flight.
+    pub fn draft_blocks(&mut self, entries: &[UnappliedEntry<'_>]) {
+        if let Some(stream) = &mut self.stream {
+            stream.draft_blocks(entries, PLAN_LIMITS);
+        }
+    }
+
     /// Returns the payload files for new entries.
     pub fn plan_blocks(&mut self, entries: &[UnappliedEntry<'_>]) -> Vec<PayloadPlan> {
         self.stream.as_mut().map_or_else(Vec::new, |stream| stream.plan_blocks(entries, PLAN_LIMITS))

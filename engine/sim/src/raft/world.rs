@@ -68,6 +68,8 @@ pub struct Outcome {
     pub given_up: usize,
     /// Payload files that became durable.
     pub payload_files: usize,
+    /// How often a stream was asked to draft blocks while a write was in flight.
+    pub preparations: usize,
     /// Completed membership changes.
     pub membership_changes: usize,
     /// Longest time that a group took to get a leader after healing.
@@ -95,6 +97,7 @@ impl Outcome {
         self.given_up += other.given_up;
         self.snapshots += other.snapshots;
         self.payload_files += other.payload_files;
+        self.preparations += other.preparations;
         self.membership_changes += other.membership_changes;
         self.leader_ms = self.leader_ms.max(other.leader_ms);
         self.durability_checks += other.durability_checks;
@@ -185,6 +188,7 @@ pub fn simulate(seed: u64, config: SimConfig) -> Result<Outcome, Failure> {
     world.outcome.reads = checker.reads_done;
     world.outcome.snapshots = checker.snapshots;
     world.outcome.payload_files = checker.payload_files;
+    world.outcome.preparations = checker.preparations;
     world.outcome.fenced = world.nodes.iter().map(|node| node.fenced).sum();
     world.outcome.given_up = world.nodes.iter().map(|node| node.given_up).sum();
     Ok(world.outcome)

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use natsfleet_streams::api::{Command, Query};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::{Format, PayloadFileName};
-use natsfleet_streams::raft::UnappliedEntry;
+use natsfleet_streams::raft::{PayloadPlan, UnappliedEntry};
 use natsfleet_streams::repair::{self, Action, GroupView, Peer, Repair};
 use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError, STEP_WORK};
 use natsfleet_streams::stream::{
@@ -194,10 +195,12 @@ impl Replica {
 
     /// Lets the store take its next blocks from payload files, if the entries after the applied one qualify.
     pub fn plan_blocks(&mut self, entries: &[Vec<u8>], rng: &mut SimRng) {
-        let indexed = (self.stream.last_committed() + 1..).zip(entries);
+        let shared: Vec<_> = entries.iter().cloned().map(Arc::new).collect();
+        let indexed = (self.stream.last_committed() + 1..).zip(&shared);
         let entries: Vec<_> = indexed.map(|(index, data)| UnappliedEntry { index, data, is_new: true }).collect();
-        for plan in self.stream.plan_blocks(&entries, PLAN_LIMITS) {
-            let file = PayloadFile { name: PayloadFileName { segment: rng.bits(), number: 0 }, content: plan.content };
+        self.stream.draft_blocks(&entries[..entries.len() / 2], PLAN_LIMITS);
+        for PayloadPlan { content, is_read_soon, .. } in self.stream.plan_blocks(&entries, PLAN_LIMITS) {
+            let file = PayloadFile { name: PayloadFileName { segment: rng.bits(), number: 0 }, content, is_read_soon };
             self.blocks.offer(file.clone());
             self.stream.confirm_block(file);
         }

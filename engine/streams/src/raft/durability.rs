@@ -59,6 +59,7 @@ impl Replica {
             && durability.is_marked
             && !(self.hard_state_dirty || durability.is_writing_hard_state)
             && self.stable >= durability.terms.strict_to.min(self.log.last_index())
+            && self.stable >= durability.suspended_to.min(self.log.last_index())
             && self.log.cached_bytes() <= CACHED_BYTES_MAX
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::log::EntryType;
 use super::message::Envelope;
-use super::payload_files::{add_payload_files, NoPayloadFiles, PayloadPlanner, UnstableFile};
+use super::payload_files::{add_payload_files, prepare_payload_files, NoPayloadFiles, PayloadPlanner, UnstableFile};
 use super::persistence::{encode_group_table, encode_hard_state, entry_record_kind, REMOVED};
 use super::replica::Replica;
 use super::types::{CommittedEntry, GroupId, Notice, Ready, Role};
@@ -86,6 +86,10 @@ impl<F: WalFiles> MultiRaft<F> {
         if self.can_begin_write(now_ns) {
             self.append_unstable(planner);
             self.sync(now_ns, out);
+        } else if self.wal.is_writing() && self.wal.accepts_payloads() {
+            for replica in dirty.iter().filter_map(|group| self.replicas.get(group)) {
+                prepare_payload_files(replica, planner);
+            }
         }
         for &group in &dirty {
             if let Some(replica) = self.replicas.get_mut(&group) {
@@ -210,7 +214,8 @@ impl<F: WalFiles> MultiRaft<F> {
         self.removed.drain(..batch.removals);
         for UnstableFile { group, number, plan } in batch.files {
             let name = PayloadFileName { segment: position.segment, number };
-            out.payload_files.push((group, PayloadFile { name, content: plan.content }));
+            out.payload_files
+                .push((group, PayloadFile { name, content: plan.content, is_read_soon: plan.is_read_soon }));
         }
         for UnstableEntry { group, index, term, offset } in batch.unstable {
             let position = LogPosition { segment: position.segment, offset: position.offset + offset };

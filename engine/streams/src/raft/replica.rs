@@ -72,6 +72,8 @@ pub struct Durability {
     pub is_marked: bool,
     /// The mark stays until the log is durable up to here.
     pub deferred_to: u64,
+    /// Nothing is acknowledged from memory until the log is durable up to here (see `payload_files`).
+    pub suspended_to: u64,
     pub is_writing_hard_state: bool,
     /// The size of the entries that were appended since the last `ready`.
     pub new_bytes: usize,

@@ -50,6 +50,13 @@ impl<'a> SourcedMessage<'a> {
         Self::read(Reader(body)).map(|sourced| sourced.message.subject)
     }
 
+    /// Returns the message of a record that a restore has proposed, unless the record only skips sequences.
+    pub(crate) fn restored_in(body: &'a [u8]) -> Option<Message<'a>> {
+        let Self { key, seq, time_ns, message, .. } = Self::read(Reader(body))?;
+        let InboundMessage { subject, headers, payload, .. } = message;
+        (key == RESTORED && !subject.is_empty()).then_some(Message { seq, time_ns, subject, headers, payload })
+    }
+
     pub(crate) fn propose(&self, out: &mut Effects) {
         self.write(&mut out.propose);
     }

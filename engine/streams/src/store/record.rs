@@ -114,9 +114,10 @@ pub(super) fn read(record: &[u8]) -> Option<Message<'_>> {
     Some(Message { seq, time_ns, subject, headers, payload: rest.bytes(payload)? })
 }
 
-/// Returns whether the record at offset `at` of a block that never left memory holds `message`.
-pub(super) fn is_at(block: &[u8], at: usize, message: Message<'_>) -> bool {
-    block.get(at..).and_then(|rest| read(rest.get(..length(rest))?)) == Some(message)
+/// Like [`read`], for the record at offset `at` of a block.
+pub(super) fn read_at(block: &[u8], at: usize) -> Option<Message<'_>> {
+    let rest = block.get(at..)?;
+    read(rest.get(..length(rest))?)
 }
 
 /// Verifies and decodes a record read from disk. `bytes` starts with the previous four-byte chain value.

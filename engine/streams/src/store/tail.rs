@@ -3,10 +3,13 @@
 //! Until the next checkpoint its contents may be lost, because the WAL has them.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::files::{BlockStorage, FileName, StorageError};
+use super::planned::PayloadSources;
 use super::record::{self, Message, BLOCK_HEADER_BYTES};
 use crate::formats::PayloadFileName;
+use crate::wal::AlignedBytes;
 
 /// Flush threshold.
 pub(super) const WRITE_BYTES: usize = 256 << 10;
@@ -19,7 +22,8 @@ struct Plan {
     /// `None` for a block of the [next copy](super::next_copy), which has its own file.
     file: Option<PayloadFileName>,
     last_index: u64,
-    /// The offsets of the last record that was appended, and of the next one.
+    sources: PayloadSources,
+    /// The offsets in the buffer of the last record that was appended, and of the next one.
     previous: usize,
     next: usize,
 }
@@ -29,9 +33,11 @@ struct Plan {
 pub(super) struct Tail {
     pub(super) block: u64,
     chain: u32,
-    /// Block offset of `bytes`.
+    /// Block offset of `bytes`, after their padding.
     start: u64,
     bytes: Vec<u8>,
+    /// A planned block was aligned for the disk. Nothing is padded once the plan has ended.
+    padding: usize,
     written: usize,
     plan: Option<Plan>,
     /// The block's file was not written from this buffer, so it takes no more records.
@@ -48,14 +54,23 @@ impl Tail {
     }
 
     /// Starts a planned block, whose records the entries up to `last_index` are expected to append.
-    pub(super) fn planned(block: u64, bytes: Vec<u8>, file: PayloadFileName, last_index: u64) -> Self {
-        let plan = Plan { file: Some(file), last_index, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
-        Self { block, bytes, plan: Some(plan), ..Self::default() }
+    pub(super) fn planned(
+        block: u64,
+        content: Arc<AlignedBytes>,
+        sources: PayloadSources,
+        file: PayloadFileName,
+        last_index: u64,
+    ) -> Self {
+        let (bytes, padding) = AlignedBytes::into_padded(content);
+        let first = padding + BLOCK_HEADER_BYTES;
+        let plan = Plan { file: Some(file), last_index, sources, previous: first, next: first };
+        Self { block, bytes, padding, plan: Some(plan), ..Self::default() }
     }
 
     /// Starts a block of the next copy, whose records are expected to be appended. So many of its bytes are `written`.
     pub(super) fn collected(block: u64, bytes: Vec<u8>, written: usize) -> Self {
-        let plan = Plan { file: None, last_index: 0, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
+        let sources = PayloadSources::default();
+        let plan = Plan { file: None, last_index: 0, sources, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
         Self { block, bytes, written, plan: Some(plan), is_adopted: true, ..Self::default() }
     }
 
@@ -68,7 +83,7 @@ impl Tail {
     #[inline]
     pub(super) fn expects(&mut self, message: Message<'_>) -> bool {
         let Some(plan) = &self.plan else { return false };
-        let is_expected = record::is_at(&self.bytes, plan.next, message);
+        let is_expected = plan.sources.is_next(&self.bytes, plan.next, message);
         if !is_expected {
             self.abandon_plan();
         }
@@ -80,6 +95,7 @@ impl Tail {
         if let Some(plan) = self.plan.take() {
             self.bytes.truncate(plan.next);
             self.written = self.written.min(plan.next);
+            self.bytes.drain(..std::mem::take(&mut self.padding));
             self.bytes.shrink_to(KEEP_BYTES);
             self.chain = self.bytes.last_chunk().copied().map_or(0, u32::from_le_bytes);
         }
@@ -95,6 +111,7 @@ impl Tail {
     pub(super) fn push(&mut self, message: Message<'_>) {
         if let Some(plan) = &mut self.plan {
             (plan.previous, plan.next) = (plan.next, plan.next + record::length(&self.bytes[plan.next..]));
+            plan.sources.on_appended();
             return;
         }
         // Not done by `write`, so that the newest message is always in memory.
@@ -110,7 +127,7 @@ impl Tail {
         if block != self.block {
             return None;
         }
-        let from = offset.checked_sub(self.start)? as usize;
+        let from = offset.checked_sub(self.start)? as usize + self.padding;
         self.bytes.get(from..from + length)
     }
 
@@ -172,7 +189,9 @@ impl Tail {
         match self.plan.take_if(|plan| plan.next == length && plan.file.is_some_and(|file| blocks.adopt(name, file))) {
             Some(Plan { previous, .. }) => {
                 self.bytes = self.bytes[previous..].to_vec();
-                (self.start, self.written, self.is_adopted) = (previous as u64, self.bytes.len(), true);
+                self.start = (previous - std::mem::take(&mut self.padding)) as u64;
+                self.written = self.bytes.len();
+                self.is_adopted = true;
             }
             None => self.abandon_plan(),
         }

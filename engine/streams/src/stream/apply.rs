@@ -111,7 +111,7 @@ impl<B: BlockStorage> Stream<B> {
         self.end_history_entry();
         self.end_numbering(data);
         self.replay.on_applied(index, self.contents.store().totals().last_seq);
-        self.contents.store_mut().end_plans(index);
+        self.end_plans(index);
         self.contents.store_mut().reclaim_memory();
         Ok(())
     }

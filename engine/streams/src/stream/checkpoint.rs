@@ -114,6 +114,7 @@ impl<B: BlockStorage> Stream<B> {
             replaced_config: None,
             has_diverged: false,
             unreported_losses: Default::default(),
+            drafts: None,
         };
         match opened.extra {
             Some(extra) => {

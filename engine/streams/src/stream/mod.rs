@@ -109,6 +109,7 @@ pub struct Stream<B: BlockStorage> {
     early_commands: early_commands::EarlyCommands,
     has_diverged: bool,
     unreported_losses: SeqSet,
+    drafts: Option<Box<block_plans::Drafts>>,
 }
 
 impl<B: BlockStorage> Stream<B> {

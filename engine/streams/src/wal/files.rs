@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::task::Poll;
 
+use super::aligned::AlignedBytes;
 use crate::formats::PayloadFileName;
 
 /// Reads from files that show what has been written to the WAL so far.
@@ -88,7 +89,9 @@ pub struct PayloadFile {
     /// The file's name.
     pub name: PayloadFileName,
     /// The file's bytes, which are opaque to the WAL.
-    pub content: Arc<Vec<u8>>,
+    pub content: Arc<AlignedBytes>,
+    /// The file is worth a copy in the page cache.
+    pub is_read_soon: bool,
 }
 
 /// Storage for WAL segments: preallocated files whose numbers increase and are never reused.

@@ -28,6 +28,21 @@ pub struct PayloadRef {
     pub bytes: u32,
 }
 
+/// The parts of a record's body that are in one payload file.
+#[derive(Debug)]
+pub struct ExternalParts {
+    /// That of the whole body. It is computed while the parts are copied, when the CPU's cache still has them.
+    checksum: u32,
+    refs: Vec<PayloadRef>,
+}
+
+impl ExternalParts {
+    /// Takes at least one part of `body`.
+    pub fn new(body: &[u8], refs: Vec<PayloadRef>) -> Self {
+        Self { checksum: crc32c::crc32c(body), refs }
+    }
+}
+
 impl Record<'_> {
     /// Returns the kind and the length of the body with which the record was appended.
     pub fn as_appended(&self) -> (u32, u32) {
@@ -39,9 +54,11 @@ impl Record<'_> {
 }
 
 /// Returns the kind and the body to store for a record whose `parts` are in the file with this `number`.
-pub(super) fn externalize(record: &Record<'_>, number: u32, parts: &[PayloadRef]) -> (u32, Vec<u8>) {
+pub(super) fn externalize(record: &Record<'_>, number: u32, parts: &ExternalParts) -> (u32, Vec<u8>) {
+    let ExternalParts { checksum, refs: parts } = parts;
+    debug_assert_eq!(*checksum, crc32c::crc32c(record.body));
     let (body, mut stored) = (record.body, Vec::new());
-    let header = [body.len() as u32, crc32c::crc32c(body), number, parts.len() as u32];
+    let header = [body.len() as u32, *checksum, number, parts.len() as u32];
     let fields = header.into_iter().chain(parts.iter().flat_map(|part| [part.at, part.file_offset, part.bytes]));
     fields.for_each(|field| Writer(&mut stored).u32(field));
     let mut from = 0;

@@ -8,6 +8,9 @@ use super::payloads;
 use super::record::{encoded_size, ChecksumSeed, HEADER_BYTES};
 use super::writer::{LogPosition, Wal};
 
+/// The header of such a record is read first, because the segment has only a small part of one with a payload file.
+const LARGE_RECORD_BYTES: usize = 128 << 10;
+
 /// The bytes of a read on another thread, once it has ended. There are none after an error.
 pub(super) type BackgroundRead = Arc<OnceLock<Vec<u8>>>;
 
@@ -75,9 +78,16 @@ impl<F: WalFiles> Wal<F> {
 }
 
 fn read_body(files: &mut dyn WalFiles, wal_id: u64, position: LogPosition, body_bytes: u32) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; encoded_size(body_bytes as usize)];
+    let seed = ChecksumSeed::new(wal_id, position.segment);
+    let mut size = encoded_size(body_bytes as usize);
+    if size >= LARGE_RECORD_BYTES {
+        let mut header = [0; HEADER_BYTES];
+        let read = files.read(position.segment, u64::from(position.offset), &mut header).ok()?;
+        size = size.min(seed.verify_header(&header[..read], position.offset)?);
+    }
+    let mut bytes = vec![0; size];
     let read = files.read(position.segment, u64::from(position.offset), &mut bytes).ok()?;
-    let record = ChecksumSeed::new(wal_id, position.segment).verify(&bytes[..read], position.offset)?.record;
+    let record = seed.verify(&bytes[..read], position.offset)?.record;
     if payloads::is_external(&record) {
         return payloads::resolve(files, position.segment, record.body);
     }

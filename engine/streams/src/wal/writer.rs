@@ -6,8 +6,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::flight::Flight;
+use super::aligned::AlignedBytes;
 use super::files::{FileError, PayloadFile, WalExtent, WalFiles};
-use super::payloads::{self, PayloadRef};
+use super::payloads::{self, ExternalParts};
 use super::pending::PendingRecords;
 use super::record::{encode_record, ChecksumSeed, Record};
 use super::scrub::Scrub;
@@ -189,21 +190,21 @@ impl<F: WalFiles> Wal<F> {
         at
     }
 
-    /// Returns whether the next sync can write payload files. After a failure it must need no more than reserved space.
+    /// Returns whether a sync that overlaps no other can write payload files. After a failure it must need no more than reserved space.
     pub fn accepts_payloads(&self) -> bool {
-        self.space_error().is_none() && !self.is_writing() && self.files.accepts_payloads()
+        self.space_error().is_none() && self.files.accepts_payloads()
     }
 
     /// Adds a payload file to the next sync, and returns its number within the segment that `sync` will return.
-    pub fn add_payload_file(&mut self, content: Arc<Vec<u8>>) -> u32 {
+    pub fn add_payload_file(&mut self, content: Arc<AlignedBytes>, is_read_soon: bool) -> u32 {
         let number = self.next_payload_number;
         self.next_payload_number = number.wrapping_add(1);
-        self.pending_payloads.push(PayloadFile { name: PayloadFileName { segment: 0, number }, content });
+        self.pending_payloads.push(PayloadFile { name: PayloadFileName { segment: 0, number }, content, is_read_soon });
         number
     }
 
-    /// Like `append`, for a record whose `parts` are in the payload file with this `number`. There must be at least one.
-    pub fn append_external(&mut self, record: &Record<'_>, number: u32, parts: &[PayloadRef]) -> u32 {
+    /// Like `append`, for a record whose `parts` are in the payload file with this `number`.
+    pub fn append_external(&mut self, record: &Record<'_>, number: u32, parts: &ExternalParts) -> u32 {
         let (kind, body) = payloads::externalize(record, number, parts);
         self.append(&Record { kind, body: &body, ..*record })
     }
@@ -270,6 +271,10 @@ impl<F: WalFiles> Wal<F> {
         match written {
             Ok(written) if is_deferred => {
                 self.submit(Some(written), now_ns);
+                if written.payload_bytes > 0 {
+                    // One such write can fill a segment, and the next would then wait for a new one.
+                    self.prepare_next_segment(now_ns);
+                }
                 Ok(written.position)
             }
             Ok(written) => Ok(self.on_written(written, now_ns)),
@@ -474,7 +479,8 @@ impl<F: WalFiles> Wal<F> {
 
     /// Preallocates the next segment once the active one is half full.
     pub fn prepare_next_segment(&mut self, now_ns: u64) {
-        let half_full = u64::from(self.end) + self.payload_bytes > self.capacity / 2;
+        let writing_bytes = self.flight.newest().map_or(0, |written| written.payload_bytes as u64);
+        let half_full = u64::from(self.end) + self.payload_bytes + writing_bytes > self.capacity / 2;
         let is_due = match self.space_error {
             None => !self.closed && half_full,
             // Publishes are rejected until this succeeds, so no write would reopen a closed segment.

@@ -13,38 +13,15 @@ use std::time::{Duration, Instant};
 
 use natsfleet_driver::host::{self, HostFile};
 use natsfleet_driver::sys::files::{self, start_writeback};
-use natsfleet_streams::wal::{Part, PayloadFile};
+use natsfleet_streams::wal::{AlignedBytes, Part, PayloadFile, DIRECT_ALIGNMENT};
 use rustix::io::Errno;
 
 use crate::storage::file_system::FILE_MODE;
 
-/// Alignment of the offset, length and memory of a direct write.
-pub(super) const BLOCK_BYTES: usize = 4096;
+/// Direct writes are made in blocks of this size.
+pub(super) const BLOCK_BYTES: usize = DIRECT_ALIGNMENT;
 /// The disk writes one piece of a payload file while the next is copied to the page cache.
 const PIECE_BYTES: usize = 1 << 20;
-
-/// Bytes that start at an aligned address.
-#[derive(Debug)]
-pub(super) struct AlignedBytes {
-    buffer: Vec<u8>,
-    start: usize,
-}
-
-impl AlignedBytes {
-    /// Concatenates the parts and pads them with zeros to `length`.
-    fn new<'a>(parts: impl IntoIterator<Item = &'a [u8]>, length: usize) -> Self {
-        let mut buffer: Vec<u8> = Vec::with_capacity(length + BLOCK_BYTES);
-        let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-        buffer.resize(start, 0);
-        parts.into_iter().for_each(|part| buffer.extend_from_slice(part));
-        buffer.resize(start + length, 0);
-        Self { buffer, start }
-    }
-
-    fn as_slice(&self) -> &[u8] {
-        &self.buffer[self.start..]
-    }
-}
 
 /// A file operation that owns its data, so that any thread can perform it.
 #[derive(Debug)]
@@ -73,10 +50,10 @@ impl Operation {
     /// Performs the operation. Returns the latency of a data sync, including the writes since `since`.
     fn perform(self, since: Instant) -> io::Result<Option<Duration>> {
         match self {
-            Self::Write { file, position, bytes } => write(&file, position, bytes.as_slice()).map(|()| None),
+            Self::Write { file, position, bytes } => write(&file, position, &bytes).map(|()| None),
             Self::WriteParts { file, position, parts, length } => {
-                let bytes = AlignedBytes::new(parts.iter().map(|part| part.as_slice()), length);
-                write(&file, position, bytes.as_slice()).map(|()| None)
+                let bytes = AlignedBytes::concat(parts.iter().map(|part| part.as_slice()), length);
+                write(&file, position, &bytes).map(|()| None)
             }
             Self::WritePayloads { directory, files } => write_payload_files(&directory, &files).map(|()| None),
             Self::SyncData(file) => file.fdatasync().map(|()| Some(host::since(since))),
@@ -117,19 +94,31 @@ fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Creates payload files and makes their content durable. They go through the page cache, where consumers then find them.
+/// Creates payload files and makes their content durable.
 fn write_payload_files(directory: &Path, files: &[PayloadFile]) -> io::Result<()> {
     let mut written = Vec::new();
-    for PayloadFile { name, content } in files {
+    for PayloadFile { name, content, is_read_soon } in files {
         let file =
             OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(directory.join(name.to_string()))?;
-        for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(content.chunks(PIECE_BYTES)) {
-            file.pwrite_all(piece, offset)?;
-            start_writeback(&file, offset..offset + piece.len() as u64);
+        let mut direct_bytes = 0;
+        if !is_read_soon && files::begin_direct(&file) {
+            direct_bytes = content.len() - content.len() % BLOCK_BYTES;
+            write(&file, 0, &content[..direct_bytes])?;
+            files::end_direct(&file);
         }
+        write_cached(&file, direct_bytes as u64, &content[direct_bytes..])?;
         written.push(file);
     }
     written.iter().try_for_each(File::fdatasync)
+}
+
+/// Writes through the page cache, and starts the writeback.
+fn write_cached(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
+    for (offset, piece) in (position..).step_by(PIECE_BYTES).zip(bytes.chunks(PIECE_BYTES)) {
+        file.pwrite_all(piece, offset)?;
+        start_writeback(file, offset..offset + piece.len() as u64);
+    }
+    Ok(())
 }
 
 fn keep(part: &Part<'_>) -> Arc<Vec<u8>> {
@@ -181,7 +170,7 @@ impl SegmentOutput {
                 let parts = [Part::Borrowed(before)].iter().chain(parts).map(keep).collect();
                 Operation::WriteParts { file, position, parts, length }
             }
-            false => Operation::Write { file, position, bytes: AlignedBytes::new(all(), length) },
+            false => Operation::Write { file, position, bytes: AlignedBytes::concat(all(), length) },
         };
         if position + used as u64 >= self.end {
             let (mut tail, mut skipped) = (Vec::with_capacity(used % BLOCK_BYTES), used - used % BLOCK_BYTES);
@@ -198,7 +187,7 @@ impl SegmentOutput {
     pub(super) fn zero_fill(&self, range: Range<u64>) -> Operation {
         let position = range.start.next_multiple_of(BLOCK_BYTES as u64);
         let length = range.end.saturating_sub(position) as usize / BLOCK_BYTES * BLOCK_BYTES;
-        Operation::Write { file: self.file(), position, bytes: AlignedBytes::new([], length) }
+        Operation::Write { file: self.file(), position, bytes: AlignedBytes::concat([], length) }
     }
 }
 
@@ -226,6 +215,26 @@ mod tests {
         expected.resize(expected.len().next_multiple_of(BLOCK_BYTES), 0);
         assert_eq!(std::fs::read(&path).unwrap(), expected);
         std::fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn payload_files_have_their_exact_content_with_and_without_the_page_cache() {
+        let directory = std::env::temp_dir().join(format!("wal-output-payloads-{}", std::process::id()));
+        std::fs::create_dir(&directory).unwrap();
+        let bytes: Vec<u8> = (0..PIECE_BYTES + 5000).map(|at| (at % 251) as u8).collect();
+        let mut files = Vec::new();
+        for length in [100, BLOCK_BYTES, bytes.len()] {
+            for is_read_soon in [false, true] {
+                let name = natsfleet_streams::formats::PayloadFileName { segment: 1, number: files.len() as u32 };
+                let content = Arc::new(AlignedBytes::concat([&bytes[..length]], length));
+                files.push(PayloadFile { name, content, is_read_soon });
+            }
+        }
+        write_payload_files(&directory, &files).unwrap();
+        for file in files {
+            assert!(std::fs::read(directory.join(file.name.to_string())).unwrap() == file.content[..]);
+        }
+        std::fs::remove_dir_all(directory).unwrap();
     }
 
     #[test]

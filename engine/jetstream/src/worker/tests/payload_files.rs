@@ -2,6 +2,10 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use natsfleet_streams::entry::InboundMessage;
+use natsfleet_streams::raft::UnappliedEntry;
+use natsfleet_streams::stream::PlanLimits;
+
 use super::*;
 
 /// A batch is large enough for one payload file.
@@ -91,6 +95,77 @@ fn node_with_a_sync_interval_writes_a_large_batch_once() {
     assert!(!cluster.has_on_disk("log", "log", 2) && cluster.has_on_disk("log", "log", BATCH + 20));
     cluster.restart(1, &placement, CONFIG);
     cluster.expect_payloads(1, 1..=BATCH + 20);
+}
+
+#[test]
+fn stream_with_a_sync_interval_writes_a_large_batch_once() {
+    let config = r#"{"name":"S","subjects":["a"],"persist_mode":"async"}"#;
+    let (mut cluster, placement) = Cluster::with_one_payload(1, config);
+    cluster.publish_numbered(2..=BATCH);
+    assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
+    cluster.restart(1, &placement, config);
+    cluster.expect_payloads(1, 1..=BATCH);
+}
+
+#[test]
+fn burst_of_messages_of_one_kibibyte_is_written_once() {
+    let (mut cluster, placement) = Cluster::with_one_payload(1, CONFIG);
+    cluster.publish(2200, &[7; 1024]);
+    assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
+    let hash = cluster.hash(1);
+    cluster.restart(1, &placement, CONFIG);
+    cluster.wait_for("the replay", |cluster| cluster.messages(1) == 2201);
+    assert_eq!(cluster.hash(1), hash);
+}
+
+#[test]
+fn restored_batch_with_gaps_is_written_once() {
+    let (mut source, _) = Cluster::with_one_payload(1, CONFIG);
+    source.publish_numbered(2..=BATCH);
+    let mut entries = Vec::new();
+    let stream = source.worker(1).replicas.get_mut(GROUP).unwrap().stream_mut();
+    stream.archive(3, 10, usize::MAX, &mut entries).unwrap();
+    stream.archive(14, u64::MAX, usize::MAX, &mut entries).unwrap();
+
+    let (mut cluster, placement) = Cluster::with_one_payload(1, CONFIG);
+    cluster.worker(1).submit(Operation::Restore { group: GROUP, entries, is_granted: false }, 7);
+    let seqs = (1..=1).chain(3..=10).chain(14..=BATCH);
+    cluster.expect_payloads(1, seqs.clone());
+    assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
+    for _ in 0..2 {
+        cluster.restart(1, &placement, CONFIG);
+        cluster.expect_payloads(1, seqs.clone());
+        cluster.checkpoint(1);
+    }
+    assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
+}
+
+#[test]
+fn blocks_that_are_drafted_in_several_steps_hold_the_entries_that_are_written() {
+    let limits = PlanLimits { file_bytes_min: 2 << 20, message_bytes_min: 1 << 10 };
+    let entry = |seq: usize| {
+        let mut run = Vec::new();
+        InboundMessage { subject: b"a", payload: &payload(seq), ..InboundMessage::default() }.write(&mut run);
+        let mut entry = EntryBuilder::new(0);
+        entry.push_publishes(&run);
+        Arc::new(entry.into_bytes())
+    };
+    let (mut cluster, _) = Cluster::with_one_payload(1, CONFIG);
+    let stream = cluster.worker(1).replicas.get_mut(GROUP).unwrap().stream_mut();
+    let (original, replaced): (Vec<_>, Vec<_>) = (0..170).map(|seq| (entry(seq), entry(1000 + seq))).unzip();
+    for (first_seq, written) in [(0, &original), (1000, &replaced)] {
+        let [drafted, written] = [&original, written].map(|entries| {
+            Vec::from_iter((100..).zip(entries).map(|(index, data)| UnappliedEntry { index, data, is_new: true }))
+        });
+        for count in [40, 100, 140] {
+            stream.draft_blocks(&drafted[..count], limits);
+        }
+        let plans = stream.plan_blocks(&written, limits);
+        assert_eq!(Vec::from_iter(plans.iter().map(|plan| plan.parts.len())), [128, 42]);
+        for (plan, last_seq) in plans.iter().zip([first_seq + 127, first_seq + 169]) {
+            assert!(plan.content[..plan.content.len() - 8].ends_with(&payload(last_seq)));
+        }
+    }
 }
 
 #[test]

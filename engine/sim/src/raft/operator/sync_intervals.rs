@@ -8,6 +8,9 @@
 
 use super::{is_always_synced, Cluster, Failure, Outcome, ACTIONS, STEP_NS};
 
+/// Makes an entry large enough for a payload file.
+const LARGE_VALUE_COPIES: usize = 40;
+
 /// Runs the simulation for one seed.
 pub fn simulate_sync_intervals(seed: u64) -> Result<Outcome, Failure> {
     let mut cluster = Cluster::new(seed);
@@ -15,6 +18,9 @@ pub fn simulate_sync_intervals(seed: u64) -> Result<Outcome, Failure> {
     match seed % 4 {
         0 => cluster.node_interval_ns = interval_ns,
         _ => cluster.entry_interval_ns = interval_ns,
+    }
+    if seed % 5 == 1 {
+        cluster.value_copies = LARGE_VALUE_COPIES;
     }
     cluster.bootstrap().map_err(|message| Failure { seed, step: 0, message })?;
     for step in 1..=2 * ACTIONS {
