@@ -35,7 +35,7 @@ from natsfleet.shared.config.units import SECOND
 from natsfleet.shared.engine.limits import engine_limits, io_pool_size
 from natsfleet.shared.engine.native import ForwardingEngine
 from natsfleet.shared.linux.process import memory_bytes, schedule_batch, schedule_low_latency, usable_cores
-from natsfleet.shared.process.role_plan import NATS_LISTENER, RolePlan
+from natsfleet.shared.process.role_plan import CLIENT_COUNTS, NATS_LISTENER, RolePlan
 from natsfleet.shared.process.steps import Steps, run_at_once
 from natsfleet.shared.process.wall_clock import STEP_MEMORY_NS, WALL_CLOCK
 from natsfleet.shared.telemetry.log import Logger
@@ -78,6 +78,8 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     schedule_batch()
     cid_range = plan.incarnation * plan.options.fleet.routers + plan.router_number - 1
     engine.skip_cids(cid_range * CIDS_PER_ROUTER)
+    if CLIENT_COUNTS in plan.sockets:
+        engine.share_client_counts(os.dup(plan.sockets[CLIENT_COUNTS]), plan.router_number - 1)
     if plan.incarnation > 0 and plan.options.jetstream is not None:
         engine.await_streams()
     for name in config.directory.accounts:
@@ -121,6 +123,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         engine.add_listener(os.dup(fd), connect_handler.engine_listener(ListenerKind.CLIENT))
     return RouterCore(
         log=log,
+        router_number=plan.router_number,
         compile=compile,
         templates=templates,
         numbers=numbers,

@@ -446,6 +446,7 @@ class SupervisorLoop:
         self._log_output(process, lines)
         process.close()
         del self._running[name]
+        self._node.forget_clients(process.spec)
         self._reloads.on_role_exit(name)
         self._status_files.mark_down(name)
         if self._phase is Phase.STOPPING:

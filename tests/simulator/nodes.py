@@ -41,6 +41,7 @@ from natsfleet.shared.role_link.fd_passing import make_rendezvous
 from natsfleet.supervisor.node import state
 from natsfleet.supervisor.node.plan import plan_node
 from natsfleet.supervisor.node.roles import ROLES, RoleSpec
+from natsfleet.supervisor.node.startup import open_client_counts
 from tests.simulator.log import Log
 from tests.simulator.machines import MACHINES
 from tests.simulator.marks import Failure
@@ -163,6 +164,7 @@ class Node:
             pid=os.getpid(),
             started_ns=time.time_ns(),
             commit="",
+            client_counts=open_client_counts(plan),
         )
         self._incarnations.clear()
         self._lines.clear()
@@ -247,6 +249,7 @@ class Node:
     def kill_role(self, name: str, *, loses_output: bool = False) -> None:
         role = self.roles.pop(name)
         role.process.kill()
+        self._state.forget_clients(self.specs[name])
         if role.lock_fd is not None:
             os.close(role.lock_fd)
         if name == ROUTER_ROLE:

@@ -23,6 +23,8 @@ RUST_EXCEPTIONS: Final = (
     "engine/jetstream/src/storage/task_pool.rs",
     # The host reads the clock and the random generator through this.
     "engine/driver/src/sys/mod.rs",
+    # This writes a file that is only in memory.
+    "engine/driver/src/event_loop/client_counts.rs",
     # This changes the length of a vector.
     "engine/driver/src/sys/sockets.rs",
     # The stall detector reads the CPU time of threads.

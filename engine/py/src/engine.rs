@@ -284,6 +284,18 @@ impl ForwardingEngine {
         self.forwarder.skip_cids(count);
     }
 
+    /// Takes over the file in which the node's routers count their clients. `index` is this router's place in it.
+    fn share_client_counts(&self, py: Python<'_>, fd: RawFd, index: usize) -> PyResult<()> {
+        // SAFETY: the caller transfers ownership of the descriptor.
+        let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+        Ok(self.query(py, move |event_loop| event_loop.share_client_counts(fd, index))??)
+    }
+
+    /// Returns the number of clients of each router of the node.
+    fn count_clients_by_router(&self, py: Python<'_>) -> PyResult<Vec<u64>> {
+        self.query(py, EventLoop::count_clients_by_router)
+    }
+
     /// Takes over a listening socket and accepts from it. If epoll rejects the socket, closes it and raises OSError.
     fn add_listener(&self, py: Python<'_>, fd: RawFd, config: In<ListenerConfig>) -> PyResult<()> {
         // SAFETY: the caller transfers ownership of the descriptor.

@@ -28,6 +28,7 @@ class RouterCore(Struct, frozen=True, kw_only=True):
     """
 
     log: Logger
+    router_number: int
     compile: Callable[[Options, AdvertisedCluster], Steps[RouterConfig]]
     templates: Callable[[Options, AuthDirectory, AdvertisedCluster], dict[ListenerKind, InfoTemplate]]
     numbers: AccountNumbers

@@ -30,6 +30,7 @@ from natsfleet.router.lifecycle.core import RouterCore
 from natsfleet.shared.engine.limits import payload_limit, subscription_limit
 from natsfleet.shared.engine.views import ConnectionView
 from natsfleet.shared.process.batches import for_each_batch
+from natsfleet.shared.process.client_counts import divide_limit
 from natsfleet.shared.wire import errors
 from natsfleet.shared.wire.close_reasons import CloseReason
 
@@ -73,7 +74,7 @@ class Reloader:
         self._connect_handler.config = after
         affected = {*changes.accounts, *changes.sharing, *(user.account for user in changes.users.values())}
         cids = self._engine.client_ids() if changes.is_general else self._clients_of(affected)
-        is_overfull = changes.is_general and len(cids) > after.max_connections
+        is_overfull = changes.is_general and sum(self._engine.count_clients_by_router()) > after.max_connections
         first = cids
         if cids and not is_overfull:
             urgent = {*self._ends_of_imports(), *filter(self._is_over_limit, changes.accounts)}
@@ -186,7 +187,9 @@ class Reloader:
                 f'{log_prefix_from_metadata(cid, metadata)} - Removed sub {removed} for User "{user}" - not authorized'
             )
 
-    def _close_surplus(self, allowed: int) -> None:
+    def _close_surplus(self, limit: int) -> None:
+        """Close this router's part of the clients that the node has above the limit."""
+        allowed = divide_limit(self._engine.count_clients_by_router(), limit)[self._core.router_number - 1]
         views = [view for view in self._engine.connections() if view.metadata]
         surplus = len(views) - allowed
         if surplus <= 0:

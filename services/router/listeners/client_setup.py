@@ -180,6 +180,8 @@ class ClientSetup:
         if self._clients_max is not None and self._clients_max < limit:
             self._clients_max += 1
             return False
-        clients = self._engine.totals().conns
-        self._clients_max = None if self._engine_accepts else clients
+        counts = self._engine.count_clients_by_router()
+        clients = sum(counts)
+        # The number can be predicted only if every client of the node passes through here.
+        self._clients_max = None if self._engine_accepts or len(counts) > 1 else clients
         return clients > limit

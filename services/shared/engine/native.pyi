@@ -220,6 +220,10 @@ class ForwardingEngine:
         """Allocates a client ID for a connection to be adopted."""
     def skip_cids(self, count: int) -> None:
         """Skips client IDs."""
+    def share_client_counts(self, fd: int, index: int) -> None:
+        """Takes over the file in which the node's routers count their clients. `index` is this router's place in it."""
+    def count_clients_by_router(self) -> list[int]:
+        """Returns the number of clients of each router of the node."""
     def add_listener(self, fd: int, config: ListenerConfig) -> None:
         """Takes over a listening socket and accepts from it. If epoll rejects the socket, closes it and raises OSError."""
     def update_listener(self, config: ListenerConfig) -> None:

@@ -30,6 +30,9 @@ PROFILE_LISTENER: Final = "profile"
 ACCOUNT_SERVER_LISTENER: Final = "account_server"
 HTTP_API_LISTENER: Final = "http_api"
 
+CLIENT_COUNTS: Final = "client-counts"
+"""Key in `RolePlan.sockets` of the file in which several routers count their clients."""
+
 
 class Identity(Struct, frozen=True, kw_only=True):
     """A node's identity, generated when the supervisor starts and kept across role restarts.

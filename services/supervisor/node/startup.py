@@ -56,7 +56,18 @@ def open_node(
         pid=os.getpid(),
         started_ns=started_ns,
         commit=read_git_commit(),
+        client_counts=open_client_counts(plan),
     )
+
+
+def open_client_counts(plan: NodePlan) -> int | None:
+    """Return the descriptor of a new file in which the routers count their clients, unless the node has only one."""
+    routers = max(role.number for role in plan.roles)
+    if routers < 2:
+        return None
+    from natsfleet.shared.process.client_counts import create_client_counts  # lazy: most nodes have one router
+
+    return create_client_counts(routers)
 
 
 def _open_shared_listeners(role: RoleSpec, plan: NodePlan, first: Mapping[str, Listener]) -> dict[str, Listener]:

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.net.listeners import Listener, join_host_port
-from natsfleet.shared.process.role_plan import Identity, RolePlan
+from natsfleet.shared.process.role_plan import CLIENT_COUNTS, Identity, RolePlan
 from natsfleet.shared.role_link.fd_passing import RENDEZVOUS, sibling_rendezvous
 from natsfleet.supervisor.node.plan import NodePlan
 from natsfleet.supervisor.node.roles import ACCEPTS_LINKS, OPENS_LINKS, RoleSpec
@@ -45,6 +45,8 @@ class Node(Struct, frozen=True, kw_only=True):
     started_ns: int
     commit: str
     forked_uptime_s: float = 0
+    client_counts: int | None = None
+    """The descriptor of the file in which several routers count their clients."""
 
     def build_role_plan(self, spec: RoleSpec, *, options: Options, identity: Identity, incarnation: int) -> RolePlan:
         """Build the plan for one incarnation of a role. The descriptor numbers in it are the supervisor's."""
@@ -55,6 +57,8 @@ class Node(Struct, frozen=True, kw_only=True):
             sockets |= {sibling_rendezvous(lower): self.rendezvous[lower].role_end for lower in range(1, spec.number)}
         elif spec.link == OPENS_LINKS and self.rendezvous:
             sockets[RENDEZVOUS] = self.rendezvous[1].role_end
+        if spec.number and self.client_counts is not None:
+            sockets[CLIENT_COUNTS] = self.client_counts
         return RolePlan(
             role=spec.name,
             options=options,
@@ -70,6 +74,13 @@ class Node(Struct, frozen=True, kw_only=True):
             router_number=max(spec.number, 1),
             is_separate=self.is_separate,
         )
+
+    def forget_clients(self, spec: RoleSpec) -> None:
+        """Stop counting the clients of a role that has exited, if it is a router."""
+        if spec.number and self.client_counts is not None:
+            from natsfleet.shared.process.client_counts import clear_client_count  # lazy: most nodes have one router
+
+            clear_client_count(self.client_counts, spec.number)
 
     def get_ports(self, spec: RoleSpec) -> dict[str, int]:
         """Return the ports that a role listens on, by listener name."""

@@ -91,14 +91,25 @@ impl Engine {
             conn.accept_info = Some(Box::new(accept_info));
         }
         self.conns.send(slot, info);
-        if self.conns.totals().conns > self.conns.settings().conns_max {
+        self.enforce_client_limit(slot, self.count_clients());
+        slot
+    }
+
+    /// Returns the number of open clients.
+    pub fn count_clients(&self) -> u64 {
+        self.conns.totals().conns
+    }
+
+    /// Closes a new client with `-ERR` if `clients`, which include it, exceed the limit.
+    pub fn enforce_client_limit(&mut self, slot: u32, clients: u64) {
+        let is_open = self.conns.get(slot).is_some_and(|conn| conn.closing.is_none());
+        if is_open && clients > self.conns.settings().conns_max {
             let text = errors::MAXIMUM_CONNECTIONS_EXCEEDED;
             self.close_now(slot, CloseReason::MaximumConnectionsExceeded, Some(text), text);
         } else if let Some(limit) = self.client_limit.as_ref().filter(|limit| self.conns.totals().conns > limit.count) {
             let text = limit.error.clone();
             self.close_now(slot, CloseReason::MaximumConnectionsExceeded, Some(&text), &text);
         }
-        slot
     }
 
     /// Sets or ends a limit on the clients of the engine's listeners that applies beside `max_connections`.

@@ -79,6 +79,7 @@ impl EventLoop {
             listener.config.prepare_connection(cid, peer, nonce.as_deref().unwrap_or_default());
         set_no_delay(connection.as_raw_fd());
         let slot = self.engine.open_accepted(admission, accept_info, &info, self.now_ns);
+        self.enforce_node_limit(slot);
         if let Err(error) = nonce {
             let detail = format!("cannot generate a nonce: getrandom failed: {error}");
             return self.connection_lost(slot, CloseReason::AuthenticationFailure, &detail);

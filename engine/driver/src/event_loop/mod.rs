@@ -5,6 +5,7 @@
 
 mod accept;
 mod backpressure;
+mod client_counts;
 mod close;
 mod flush;
 mod memory;
@@ -70,6 +71,8 @@ pub struct EventLoop {
     sockets: Vec<Option<Socket>>,
     listeners: Vec<Listener>,
     accept_paused_until: Option<u64>,
+    /// Set in a node with several routers.
+    client_counts: Option<client_counts::ClientCounts>,
     report_due: Option<u64>,
     memory: memory::MemoryReturn,
     blocks: BlockPool,
@@ -112,6 +115,7 @@ impl EventLoop {
             sockets: Vec::new(),
             listeners: Vec::new(),
             accept_paused_until: None,
+            client_counts: None,
             report_due: None,
             memory: Default::default(),
             blocks: BlockPool::default(),
@@ -227,6 +231,7 @@ impl EventLoop {
         self.run_timers();
         self.release_throttled();
         self.serve_streams();
+        self.report_client_count();
         if self.engine.has_dirty() {
             self.flush_all(Input::NONE);
         }

@@ -152,8 +152,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
     routers: Annotated[int, Option("routers", "fleet.parse_routers", Restart())] = 1
-    """Router processes that share the client port, up to `ROUTERS_MAX`. The server's `max_connections` applies to
-    each, and account limits to all together. A node with several cannot have a `gateway` block."""
+    """Router processes that share the client port, up to `ROUTERS_MAX`. A node with several cannot have a
+    `gateway` block."""
     pending_bytes_max: Annotated[int, Option("pending_bytes_max", "fleet.parse_size_or_automatic", Restart())] = 0
     """Limit on all outbound buffers; 0 means a quarter of the memory. A router that reaches its share closes the
     connections whose backlog is at least the average, as slow consumers."""
