@@ -81,6 +81,20 @@ impl Account {
         SubjectScope::classify(self.system, subject)
     }
 
+    /// Iterates over the lists in which a match looks a subject up: subscriptions, service imports and importers.
+    pub(crate) fn sublists(&self) -> impl Iterator<Item = &Sublist> {
+        let services = self.imported.as_ref().map(|imported| &imported.services);
+        std::iter::once(&self.sublist).chain(services).chain(self.importers.as_deref())
+    }
+
+    /// Whether one of the `sublists` has exactly this subject, which sets it apart from its family.
+    #[inline]
+    pub(crate) fn has_literal(&self, subject: &[u8]) -> bool {
+        self.sublist.has_literal(subject)
+            || self.imported.as_ref().is_some_and(|imported| imported.services.has_literal(subject))
+            || self.importers.as_ref().is_some_and(|importers| importers.has_literal(subject))
+    }
+
     pub(crate) fn sublist_stats(&self) -> SublistStats {
         // A disabled cache still holds the latest result; report it as empty.
         let enabled = usize::from(self.match_cache.is_enabled());

@@ -75,6 +75,11 @@ impl GatewayState {
             .is_none_or(|interest| !interest.no_account_interest && !interest.no_interest.contains(subject))
     }
 
+    /// Whether only the gateway's subscriptions decide what it gets in an account.
+    pub fn is_interest_only(&self, account: u32) -> bool {
+        self.mode(account) == InterestMode::InterestOnly
+    }
+
     fn account_mut(&mut self, account: u32) -> &mut AccountInterest {
         self.by_account.entry(account).or_default()
     }

@@ -2,6 +2,7 @@
 
 use crate::accounts::Accounts;
 use crate::connections::Connections;
+use crate::protocol::scan::is_same;
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::ConnKind;
 use crate::subjects::sublist::MatchResult;
@@ -18,6 +19,10 @@ pub(crate) struct LastMatch {
     pub generation: u64,
     /// The subject has no receivers.
     pub no_interest: bool,
+    /// The match holds for the subject's family, and its frame prefixes may have another subject of it.
+    pub is_shared: bool,
+    /// See `MatchResult::run_stem_bytes`.
+    run_stem_bytes: usize,
 }
 
 impl LastMatch {
@@ -26,7 +31,40 @@ impl LastMatch {
         self.line.get(PUB.len()..self.line.len().saturating_sub(1)).unwrap_or(&[])
     }
 
-    pub(crate) fn set_subject(&mut self, subject: &[u8]) {
+    /// Returns what the subjects of a run with this match begin with, or `None` if it allows no run.
+    #[inline]
+    pub(crate) fn run_stem(&self) -> Option<&[u8]> {
+        if self.run_stem_bytes == 0 {
+            return None;
+        }
+        self.line.get(PUB.len()..PUB.len() + self.run_stem_bytes)
+    }
+
+    /// Whether the match and its frame prefixes are those of `subject`, in a cache of this generation.
+    #[inline]
+    pub(crate) fn is_for(&self, subject: &[u8], generation: u64) -> bool {
+        self.generation == generation && !self.is_shared && is_same(self.subject(), subject)
+    }
+
+    /// Notes the last subject of a run.
+    pub(crate) fn continue_with(&mut self, subject: &[u8]) {
+        if self.subject() != subject {
+            self.set_subject(subject);
+            self.is_shared = true;
+        }
+    }
+
+    #[inline]
+    fn set(&mut self, subject: &[u8], match_id: u32, result: &MatchResult, generation: u64) {
+        self.set_subject(subject);
+        self.match_id = match_id;
+        self.generation = generation;
+        self.no_interest = result.is_empty();
+        self.is_shared = result.is_shared;
+        self.run_stem_bytes = result.run_stem_bytes;
+    }
+
+    fn set_subject(&mut self, subject: &[u8]) {
         self.line.clear();
         self.line.extend_from_slice(PUB);
         self.line.extend_from_slice(subject);
@@ -54,14 +92,10 @@ impl Connections {
     ) {
         let cache = accounts.get(account_id).map(|account| &account.match_cache);
         let Some(cache) = cache.filter(|cache| !cache.is_transient(matched)) else { return };
-        let no_interest = cache.get(matched).is_none_or(MatchResult::is_empty);
-        let generation = cache.generation();
+        let Some(result) = cache.get(matched) else { return };
         let Some(conn) = self.slots.get_mut(slot) else { return };
         if conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject)) {
-            conn.last_match.set_subject(subject);
-            conn.last_match.match_id = matched;
-            conn.last_match.generation = generation;
-            conn.last_match.no_interest = no_interest;
+            conn.last_match.set(subject, matched, result, cache.generation());
         }
     }
 
@@ -77,8 +111,7 @@ impl Connections {
         let last = &self.slots.get(slot)?.last_match;
         let account = accounts.get(last.account)?;
         // A pinned route sends no account name.
-        let same = last.generation == account.match_cache.generation()
-            && last.subject() == p.subject
+        let same = last.is_for(p.subject, account.match_cache.generation())
             && (p.account.is_empty() || *account.name == *p.account);
         same.then_some((last.account, last.match_id))
     }
@@ -92,13 +125,10 @@ impl Connections {
         matched: u32,
     ) {
         let cache = accounts.get(account).map(|account| &account.match_cache);
-        let Some(generation) = cache.filter(|cache| !cache.is_transient(matched)).map(|cache| cache.generation())
-        else {
-            return;
-        };
+        let Some(cache) = cache.filter(|cache| !cache.is_transient(matched)) else { return };
+        let Some(result) = cache.get(matched) else { return };
         let Some(conn) = self.slots.get_mut(slot) else { return };
-        let last = &mut conn.last_match;
-        last.set_subject(subject);
-        (last.account, last.match_id, last.generation) = (account, matched, generation);
+        conn.last_match.account = account;
+        conn.last_match.set(subject, matched, result, cache.generation());
     }
 }

@@ -283,7 +283,12 @@ impl Connections {
     /// longer line would close the route or leafnode connection that it was passed on to.
     #[inline]
     pub(crate) fn fits_route_control_line(&self, arguments: [&[u8]; 3]) -> bool {
-        let bytes: usize = arguments.iter().map(|argument| argument.len()).sum();
+        self.fits_route_line_of(arguments.iter().map(|argument| argument.len()).sum())
+    }
+
+    /// Like `fits_route_control_line`, for arguments of this total length.
+    #[inline]
+    pub(crate) fn fits_route_line_of(&self, bytes: usize) -> bool {
         bytes + LINE_OVERHEAD_BYTES <= self.settings.peer_control_line_max()
     }
 

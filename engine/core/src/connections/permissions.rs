@@ -124,6 +124,7 @@ pub fn is_reserved(subject: &[u8], system: bool) -> bool {
 }
 
 /// Returns true for reply subjects that clients may not use.
+#[inline]
 pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
     match reply.first() {
         Some(b'_') => reply.starts_with(b"_R_.") || reply.starts_with(b"_GR_."),

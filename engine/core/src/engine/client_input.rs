@@ -58,7 +58,12 @@ impl Engine {
         let wants_outcomes = self.conns.get(slot).is_some_and(|conn| conn.wants_outcomes);
         while at < buffer.len() {
             let Self { batch, conns, accounts, subs, .. } = self;
-            at = batch.publish(conns, accounts, subs, slot, (buffer, at), &limits).unwrap_or(at);
+            // A batch is cheaper than a run, so the messages after a full one are left for the next.
+            if let Some(end) = batch.publish(conns, accounts, subs, slot, (buffer, at), &limits) {
+                at = end;
+            } else if !is_watched && !wants_outcomes {
+                at = self.forward_run(slot, buffer, at, &limits, now_ns);
+            }
             let rest = buffer.get(at..).unwrap_or(&[]);
             let parsed = match next_frame(rest, &limits) {
                 Parsed::Error(ParseError::Payload(bytes)) => {

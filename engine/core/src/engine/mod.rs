@@ -39,6 +39,7 @@ mod restricted_reads;
 mod returns;
 mod rights;
 mod role_restarts;
+mod runs;
 mod server_input;
 mod service_imports;
 mod sites;
@@ -97,6 +98,8 @@ pub struct Engine {
     rates: rate_limits::RateLimits,
     mqtt: mqtt::Mqtt,
     batch: BatchPublisher,
+    /// Reused for the messages of a run.
+    run_messages: Vec<runs::RunMessage>,
     rng: Rng,
     /// Trace of the current message, if it requested one.
     tracing: Option<Box<MessageTrace>>,
@@ -146,6 +149,7 @@ impl Engine {
             rates: Default::default(),
             mqtt: mqtt::Mqtt::default(),
             batch: BatchPublisher::default(),
+            run_messages: Vec::new(),
             rng: Rng::new(seed),
             tracing: None,
             last_trace_id: 0,

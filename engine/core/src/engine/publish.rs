@@ -104,9 +104,7 @@ impl Engine {
         if conn.gateway_replies.is_some() {
             return self.publish_uncached(slot, p, buffer, now_ns);
         }
-        let is_cached =
-            conn.last_match.generation == account.match_cache.generation() && conn.last_match.subject() == p.subject;
-        if is_cached {
+        if conn.last_match.is_for(p.subject, account.match_cache.generation()) {
             let matched = conn.last_match.match_id;
             if conn.last_match.no_interest && p.reply.is_empty() && !options.verbose {
                 return;

@@ -47,6 +47,9 @@ impl Engine {
         let mut at = base;
         let mut need = 1;
         while at < buffer.len() {
+            if !is_rate_limited {
+                at = self.forward_run(slot, buffer, at, &limits, now_ns);
+            }
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits, dialect) {
                 Parsed::Frame(frame, used) => {
                     if is_gateway && self.awaits_account(slot, &frame) {

@@ -17,6 +17,8 @@ pub mod publisher_header;
 pub mod qos2_id;
 pub(crate) mod quote;
 pub mod requester_header;
+pub(crate) mod run_frame;
+pub(crate) mod scan;
 pub mod server;
 pub mod share;
 pub(crate) mod site_headers;

@@ -2,6 +2,7 @@
 //! This module restores it for the client.
 
 use crate::connections::Sub;
+use crate::protocol::scan::count_dots;
 use crate::protocol::Message;
 use crate::subjects::reserved::ACK_PREFIX;
 
@@ -53,13 +54,14 @@ pub(crate) fn ack_subject(reply: &[u8]) -> &[u8] {
 }
 
 /// Splits a reply subject into the ack subject and the stored subject.
-fn split(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+#[inline]
+pub(crate) fn split(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     if !reply.starts_with(ACK_PREFIX) {
         return None;
     }
     let (mut dots, mut from) = (0, 0);
     let at = memchr::memchr_iter(b'@', reply).find(|&at| {
-        dots += memchr::memchr_iter(b'.', reply.get(from..at).unwrap_or_default()).count();
+        dots += count_dots(reply.get(from..at).unwrap_or_default());
         from = at;
         dots >= ACK_DOTS_MIN
     })?;

@@ -10,8 +10,9 @@ mod publish_batch;
 mod restricted_reads;
 mod service_requests;
 
-pub(crate) use consumer_delivery::{ack_subject, ConsumerDelivery};
+pub(crate) use consumer_delivery::{ack_subject, split as split_delivery_reply, ConsumerDelivery};
 pub(crate) use dispatcher::{CopyMarks, Dispatcher, Division, FanOut};
+pub(crate) use forwarding_rules::{can_forward, is_hop_allowed};
 pub(crate) use matcher::{add_peer, Matcher};
 pub(crate) use message_trace::MessageTrace;
 pub(crate) use publish_batch::BatchPublisher;

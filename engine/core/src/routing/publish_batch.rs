@@ -3,10 +3,10 @@
 //! Most of the per-message cost is checking that nothing has changed. This path checks once per batch and then copies
 //! each message to the receivers.
 //!
-//! Output, counters and limits are the same as on the per-message path. That path still handles reply subjects,
-//! headers, queue groups, remote servers, service imports, backlogged receivers, deny filters, auto-unsubscribe and
-//! rate limits. It also handles connections with several matching subscriptions, whose messages must stay
-//! interleaved.
+//! Output, counters and limits are the same as on the per-message path. A batch has no reply subjects, headers, queue
+//! groups, remote servers, service imports, backlogged receivers, deny filters, auto-unsubscribe or rate limits. Nor has
+//! it a connection with several matching subscriptions, whose messages must stay interleaved. `engine::runs` covers
+//! some of those for a single receiver.
 
 use crate::accounts::Accounts;
 use crate::connections::{Conn, Connections, Subscriptions, YIELD_BYTES};
@@ -67,7 +67,7 @@ impl BatchPublisher {
         let conn = conns.get(slot)?;
         // Cheap test for a size argument; reply subjects rarely start with a digit.
         let next = buffer.get(at..)?.strip_prefix(&conn.last_match.line[..])?.first()?;
-        if conn.last_match.line.is_empty() || !next.is_ascii_digit() {
+        if conn.last_match.line.is_empty() || conn.last_match.is_shared || !next.is_ascii_digit() {
             return None;
         }
         let plain = conn.kind == ConnKind::Client && conn.gateway_replies.is_none() && !conn.admission.options.verbose;

@@ -15,6 +15,7 @@ mod role_link;
 mod route_pool;
 mod route_reload;
 mod routes;
+mod runs;
 mod s2;
 mod sites;
 mod slow_consumers;

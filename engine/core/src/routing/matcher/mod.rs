@@ -1,6 +1,7 @@
 //! Resolves a subject to all of its receivers in an account.
 
 mod explain;
+mod family;
 mod remote;
 
 pub(crate) use self::remote::add_peer;
@@ -89,6 +90,7 @@ impl Matcher<'_> {
         }
         self.accounts.for_each_importer(account_id, subject, |importer, local| {
             let Some(account) = self.accounts.get(importer) else { return };
+            matched.is_imported = true;
             let scope = account.subject_scope(local);
             if scope.is_internal() {
                 return;

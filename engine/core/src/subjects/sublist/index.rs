@@ -21,6 +21,8 @@ pub struct Position {
 #[derive(Debug)]
 pub struct Sublist {
     literals: SplitMap<Box<[u8]>, u32>,
+    /// Has the `length_bit` of each literal, and of those that were removed since there last was none.
+    literal_lengths: u64,
     /// The subscriptions of each subject.
     lists: PagedSlab<Vec<u32>>,
     wildcards: WildcardTrie,
@@ -28,12 +30,24 @@ pub struct Sublist {
     inserts: u64,
 }
 
+#[inline]
+fn length_bit(subject: &[u8]) -> u64 {
+    1 << (subject.len() % u64::BITS as usize)
+}
+
 impl Sublist {
     /// Creates an empty sublist.
     pub fn new(seed: u64) -> Self {
         let hash = seeded_state(seed);
         let literals = SplitMap::with_hasher(hash.clone());
-        Self { literals, lists: PagedSlab::default(), wildcards: WildcardTrie::new(hash), count: 0, inserts: 0 }
+        Self {
+            literals,
+            literal_lengths: 0,
+            lists: PagedSlab::default(),
+            wildcards: WildcardTrie::new(hash),
+            count: 0,
+            inserts: 0,
+        }
     }
 
     /// Returns the number of subscriptions.
@@ -63,6 +77,7 @@ impl Sublist {
                 None => {
                     let list = self.lists.insert(Vec::new());
                     self.literals.insert(subject.into(), list);
+                    self.literal_lengths |= length_bit(subject);
                     list
                 }
             }
@@ -99,6 +114,9 @@ impl Sublist {
                 self.wildcards.remove(subject);
             } else {
                 self.literals.remove(subject);
+                if self.literals.is_empty() {
+                    self.literal_lengths = 0;
+                }
             }
         }
         moved
@@ -111,6 +129,17 @@ impl Sublist {
             self.visit_list(list, &mut visit);
         }
         self.wildcards.for_each_match(subject, &mut |list| self.visit_list(list, &mut visit));
+    }
+
+    /// Returns whether a subscription without wildcards has this subject.
+    #[inline]
+    pub(crate) fn has_literal(&self, subject: &[u8]) -> bool {
+        self.literal_lengths & length_bit(subject) != 0 && self.literals.contains_key(subject)
+    }
+
+    /// See `WildcardTrie::measure_compared`.
+    pub(crate) fn measure_compared(&self, subject: &[u8]) -> usize {
+        self.wildcards.measure_compared(subject)
     }
 
     /// Returns whether `sub` is at `position`, and a lookup of its own subject finds it.

@@ -4,9 +4,12 @@
 //! changes.
 
 mod cache;
+mod family;
 mod index;
 mod trie;
 
 pub use cache::{MatchCache, MatchResult, PeerTarget, QueueGroup, RemoteMembers, Target};
+pub(crate) use cache::{SplitPrefix, SHARED_RECEIVERS_MAX};
+pub(crate) use family::Family;
 pub use index::{Position, Sublist};
 pub use trie::WildcardTrie;

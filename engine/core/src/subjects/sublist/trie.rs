@@ -127,6 +127,21 @@ fn strip_label<'a>(label: &[u8], mut subject: Option<&'a [u8]>) -> Option<Option
     Some(subject)
 }
 
+/// Like `strip_label`, but also returns `None` if nothing is left. Lowers `ignored_bytes` as `find_ignored` does.
+fn compare_label<'a>(label: &[u8], mut subject: &'a [u8], ignored_bytes: &mut usize) -> Option<&'a [u8]> {
+    for want in subject::tokens(label) {
+        let (have, rest) = split_token(subject);
+        if want != b"*" {
+            *ignored_bytes = rest.map_or(0, <[u8]>::len).min(*ignored_bytes);
+            if want != have {
+                return None;
+            }
+        }
+        subject = rest?;
+    }
+    Some(subject)
+}
+
 #[inline]
 fn split_token(subject: &[u8]) -> (&[u8], Option<&[u8]>) {
     match memchr::memchr(b'.', subject) {
@@ -243,6 +258,31 @@ impl WildcardTrie {
             return;
         }
         self.walk(self.root, Some(subject), visit);
+    }
+
+    /// Returns the length of the start of `subject` that a lookup compares with literal tokens, with the dot after it.
+    /// The same filters match every subject that has this start and as many tokens.
+    pub(super) fn measure_compared(&self, subject: &[u8]) -> usize {
+        let mut ignored_bytes = subject.len();
+        self.find_ignored(self.root, subject, &mut ignored_bytes);
+        subject.len() - ignored_bytes
+    }
+
+    /// Takes the steps of `walk`, and lowers `ignored_bytes` to what follows each token that it compares.
+    fn find_ignored(&self, node: u32, rest: &[u8], ignored_bytes: &mut usize) {
+        let Some(n) = self.nodes.get(node) else { return };
+        let (token, after) = split_token(rest);
+        let mut literal = None;
+        if let Some(children) = &n.children {
+            *ignored_bytes = after.map_or(0, <[u8]>::len).min(*ignored_bytes);
+            literal = children.get(token).copied();
+        }
+        for child in [literal, n.star_child].into_iter().flatten() {
+            let label = self.nodes.get(child).map_or(&[][..], |c| &c.label);
+            if let Some(rest) = compare_label(label, rest, ignored_bytes) {
+                self.find_ignored(child, rest, ignored_bytes);
+            }
+        }
     }
 
     /// Checks that the trie has no redundant node. Returns the number of filters.
