@@ -30,7 +30,6 @@ from natsfleet.router.lifecycle.core import RouterCore
 from natsfleet.shared.engine.limits import payload_limit, subscription_limit
 from natsfleet.shared.engine.views import ConnectionView
 from natsfleet.shared.process.batches import for_each_batch
-from natsfleet.shared.process.client_counts import divide_limit
 from natsfleet.shared.wire import errors
 from natsfleet.shared.wire.close_reasons import CloseReason
 
@@ -189,6 +188,8 @@ class Reloader:
 
     def _close_surplus(self, limit: int) -> None:
         """Close this router's part of the clients that the node has above the limit."""
+        from natsfleet.shared.process.client_counts import divide_limit  # Lazy import: rarely used.
+
         allowed = divide_limit(self._engine.count_clients_by_router(), limit)[self._core.router_number - 1]
         views = [view for view in self._engine.connections() if view.metadata]
         surplus = len(views) - allowed
