@@ -179,6 +179,7 @@ nav:
       - design/messages.md
       - design/raft.md
       - design/storage.md
+      - design/tiers.md
       - design/copies.md
       - design/scheduler.md
       - design/identity.md

@@ -436,6 +436,11 @@ impl ToPy for queries::EarlierOrigin {
 impl FromPy for queries::InfoRequest {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { deleted_details, subjects_filter, offset, at_once })) }
 }
+impl ToPy for queries::KeepLocal {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { age_ns, bytes } => instance!(py, queries.KeepLocal(age_ns, bytes)),
+    } }
+}
 impl ToPy for queries::LetterBackup {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { id, target, seq, consumer, deliveries, reason, detail, subject, time_ns, has_copy, headers, payload } => instance!(py, queries.LetterBackup(id, target, seq, consumer, deliveries, reason, detail, subject, time_ns, has_copy, headers, payload)),
@@ -512,6 +517,11 @@ impl ToPy for queries::StoredMessage {
         Self { subject, seq, hdrs, data, time } => instance!(py, queries.StoredMessage {subject, seq, hdrs, data, time}),
     } }
 }
+impl ToPy for queries::StoredObject {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { tier, name, first_seq, last_seq, bytes, checksum } => instance!(py, queries.StoredObject(tier, name, first_seq, last_seq, bytes, checksum)),
+    } }
+}
 impl ToPy for queries::StreamState {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, num_deleted, deleted, lost, subjects, consumer_count, clock_lag } => instance!(py, queries.StreamState {messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, num_deleted, deleted, lost, subjects, consumer_count, clock_lag}),
@@ -524,12 +534,17 @@ impl ToPy for queries::StreamSurvey {
 }
 impl ToPy for queries::StreamView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { state, total, offset, limit, dead_letters, copy } => instance!(py, queries.StreamView(state, total, offset, limit, dead_letters, copy)),
+        Self { state, total, offset, limit, dead_letters, copy, tier } => instance!(py, queries.StreamView(state, total, offset, limit, dead_letters, copy, tier)),
     } }
 }
 impl ToPy for queries::StuckLetters {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { backlog, since_ns } => instance!(py, queries.StuckLetters(backlog, since_ns)),
+    } }
+}
+impl ToPy for queries::TierView {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { tier, is_leader, local_bytes, tiered_bytes, objects, object_bytes, uploaded_seq, lag_bytes, lag_ns, foreign_objects, undeleted_objects, upload_error, fetch_error, delete_error, damaged_object, recalled, chunk_hits, chunk_misses } => instance!(py, queries.TierView(tier, is_leader, local_bytes, tiered_bytes, objects, object_bytes, uploaded_seq, lag_bytes, lag_ns, foreign_objects, undeleted_objects, upload_error, fetch_error, delete_error, damaged_object, recalled, chunk_hits, chunk_misses)),
     } }
 }
 impl ToPy for queries::WaitingConsumer {
@@ -632,6 +647,19 @@ impl ToPy for operations::NodeStatus {
         Self { groups, disk, reads } => instance!(py, operations.NodeStatus(groups, disk, reads)),
     } }
 }
+impl ToPy for operations::ObjectAction {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self::Put => "put".to_py(py),
+        Self::Get => "get".to_py(py),
+        Self::Delete => "delete".to_py(py),
+        Self::Forget => "forget".to_py(py),
+    } }
+}
+impl ToPy for operations::ObjectRequest {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { id, action, group, account, tier, name, offset, length, data, skips_cache } => instance!(py, operations.ObjectRequest(id, action, group, account, tier, name, offset, length, data, skips_cache)),
+    } }
+}
 impl FromPy for operations::Operation {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(match variant(value)?.to_str()? {
         "OpenStream" => fields!(value, Self::OpenStream { setup, config, placement }),
@@ -668,6 +696,13 @@ impl FromPy for operations::Operation {
         "SetLowMemory" => fields!(value, Self::SetLowMemory { groups }),
         "SetRemoteUsage" => fields!(value, Self::SetRemoteUsage { streams }),
         "AwaitUsage" => fields!(value, Self::AwaitUsage {  }),
+        "SetTiers" => fields!(value, Self::SetTiers { owner, full_accounts, object_bytes, upload_delay_ns, delete_delay_ns }),
+        "AwaitObjectRequests" => fields!(value, Self::AwaitObjectRequests {  }),
+        "FinishObjectRequest" => fields!(value, Self::FinishObjectRequest { id, data, error, is_missing }),
+        "DetachTier" => fields!(value, Self::DetachTier { group, recalled }),
+        "FindOrphans" => fields!(value, Self::FindOrphans { group, names }),
+        "ListObjects" => fields!(value, Self::ListObjects { group }),
+        "TierStatuses" => fields!(value, Self::TierStatuses {  }),
         "ConfigureReads" => fields!(value, Self::ConfigureReads { server, domain, seed, info_limit, request_limit }),
         "GrantReads" => Self::GrantReads(FromPy::from_py(value)?),
         "RevokeReads" => fields!(value, Self::RevokeReads { account, stream, consumer }),
@@ -700,6 +735,10 @@ impl ToPy for operations::OperationReply {
         Self::Archive(value) => value.to_py(py),
         Self::Restore(value) => value.to_py(py),
         Self::AwaitUsage(value) => value.to_py(py),
+        Self::AwaitObjectRequests(value) => value.to_py(py),
+        Self::FindOrphans(value) => value.to_py(py),
+        Self::ListObjects(value) => value.to_py(py),
+        Self::TierStatuses(value) => value.to_py(py),
         Self::GroupStatus(value) => value.to_py(py),
         Self::GroupStatuses(value) => value.to_py(py),
         Self::Status(value) => value.to_py(py),

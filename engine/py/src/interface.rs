@@ -66,9 +66,9 @@ pub mod events {
 pub mod queries {
     pub use natsfleet_streams::api::{
         ApiError, BlockingKey, CapturedStream, Concern, ConsumerBackup, ConsumerDefinition, ConsumerLosses,
-        ConsumerTrend, ConsumerView, CopyView, DeadLetterBacklog, EarlierOrigin, InfoRequest, LetterBackup, LimitUse,
-        LostMessages, PriorityGroupState, Query, QueryReply, RefusedPublishes, SequenceInfo, SourceView, StoredMessage,
-        StreamState, StreamSurvey, StreamView, StuckLetters, WaitingConsumer,
+        ConsumerTrend, ConsumerView, CopyView, DeadLetterBacklog, EarlierOrigin, InfoRequest, KeepLocal, LetterBackup,
+        LimitUse, LostMessages, PriorityGroupState, Query, QueryReply, RefusedPublishes, SequenceInfo, SourceView,
+        StoredMessage, StoredObject, StreamState, StreamSurvey, StreamView, StuckLetters, TierView, WaitingConsumer,
     };
 }
 
@@ -83,8 +83,9 @@ pub mod commands {
 pub mod operations {
     pub use natsfleet_jetstream::interface::{
         ArchiveChunk, DiskStatus, DiskWaitTotals, EncryptionProgress, FollowerStatus, GrantReads, LatencyReport,
-        NodeStatus, Operation, OperationReply, Placement, QuotaUse, RaftStatus, ReadCounters, ReplicaProblem,
-        StorageLimits, StoredBytes, StreamCounts, StreamUsage, SurveyStep, TierUsage, META,
+        NodeStatus, ObjectAction, ObjectRequest, Operation, OperationReply, Placement, QuotaUse, RaftStatus,
+        ReadCounters, ReplicaProblem, StorageLimits, StoredBytes, StreamCounts, StreamUsage, SurveyStep, TierUsage,
+        META,
     };
     pub use natsfleet_jetstream::storage::encryption::DataKey;
     pub use natsfleet_streams::api::{Storage, StreamSetup};

@@ -20,6 +20,7 @@ mod s2;
 mod simulator;
 mod steps;
 mod streams;
+mod tiers;
 mod tls;
 mod websocket;
 
@@ -41,6 +42,7 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     backup::register(module)?;
     websocket::register(module)?;
     s2::register(module)?;
+    tiers::register(module)?;
     tls::register(module)?;
     steps::register(module)?;
     profile::register(module)

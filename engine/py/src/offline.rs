@@ -9,8 +9,8 @@ use natsfleet_jetstream::storage::offline;
 use pyo3::prelude::*;
 
 use crate::convert::{In, Out};
-use crate::interface::operations::{ArchiveChunk, DataKey};
-use crate::interface::queries::{Query, QueryReply};
+use crate::interface::operations::{ArchiveChunk, DataKey, ObjectRequest};
+use crate::interface::queries::{Query, QueryReply, StoredObject};
 
 /// Reads a store without changing it.
 #[pyclass(unsendable)]
@@ -37,6 +37,21 @@ impl OfflineStore {
 
     fn query(&mut self, query: In<Query>) -> io::Result<Out<QueryReply>> {
         self.0.query(query.0).map(Out)
+    }
+
+    /// Lists the objects that the open stream reads from.
+    fn tier_objects(&mut self) -> io::Result<Out<Vec<StoredObject>>> {
+        self.0.objects().map(Out)
+    }
+
+    /// Returns the get for which `archive` has stopped early, if it has.
+    fn wanted_range(&self) -> Out<Option<ObjectRequest>> {
+        Out(self.0.wanted_chunk().map(|fetch| ObjectRequest::for_fetch(0, 0, fetch)))
+    }
+
+    /// Takes the result of that get. Raises OSError if it is damaged.
+    fn supply_range(&mut self, data: &[u8]) -> io::Result<()> {
+        self.0.supply_chunk(data.to_vec())
     }
 
     fn archive(&mut self, first: u64, size: usize) -> io::Result<Out<ArchiveChunk>> {

@@ -43,6 +43,8 @@ pub enum RecordKind {
     History = 14,
     /// What a mirror or source has learned about its origin's history and removals. From format 13 on.
     Origin = 15,
+    /// A change to the list of the stream's objects in a tier. From format 13 on.
+    Tier = 20,
 }
 
 impl RecordKind {
@@ -61,6 +63,7 @@ impl RecordKind {
             Self::Confirmed,
             Self::History,
             Self::Origin,
+            Self::Tier,
         ]
         .into_iter()
         .find(|&kind| kind as u8 == number)

@@ -155,6 +155,9 @@ impl Rule {
     pub const SITE_QUOTAS: Self = Self { since: 13 };
     /// The repeated QoS 2 message of a resumed MQTT session is a duplicate also after the duplicate window.
     pub const LASTING_MQTT_IDS: Self = Self { since: 13 };
+
+    /// The log records the objects that hold a stream's older messages, and replicas free the blocks of those.
+    pub const TIERS: Self = Self { since: 13 };
 }
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment.
@@ -199,6 +202,10 @@ pub const PAGED_STATE: Magic = Magic { bytes: b"nfstate2", digits: 1 };
 pub const PAGES: Magic = Magic { bytes: b"nfpages1", digits: 1 };
 /// A block of messages.
 pub const BLOCK: Magic = Magic { bytes: b"nfblock1", digits: 1 };
+/// What stays of a block whose messages are in a tier. The state file that refers to it determines its version.
+pub const OUTLINE: Magic = Magic { bytes: b"nfoutln1", digits: 1 };
+/// A chunk of an object in a tier, once it is decompressed. The record that adds the object determines its version.
+pub const CHUNK: Magic = Magic { bytes: b"nfchunk1", digits: 1 };
 /// The record of the files that a store must have.
 pub const MANIFEST: Magic = Magic { bytes: b"nfmanif1", digits: 1 };
 /// An authenticated encrypted file, which holds one of the above.

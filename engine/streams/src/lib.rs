@@ -13,7 +13,7 @@
 //! | `sourcing`, `dead_letters` | mirrors and sources; messages that consumers give up |
 //! | `publish` | validation, deduplication, batches and PubAcks |
 //! | `retention`, `query` | limits, expiry and retention policies; direct get, message get and stream info |
-//! | `consumer`, `raft`, `schedule` | delivery and acks; replication; message schedules |
+//! | `consumer`, `raft`, `schedule`, `tier` | delivery and acks; replication; message schedules; uploads to object storage |
 //! | `history` | the identity of a stream's history, and what its copies are told of it |
 //! | `api`, `entry`, `store`, `wal` | configuration, commands and output; Raft entry payloads; message blocks; the WAL |
 //! | `encoding`, `formats` | binary fields, headers and times; file versions |
@@ -36,6 +36,7 @@ mod schedule;
 mod sourcing;
 pub mod store;
 pub mod stream;
+pub mod tier;
 pub mod wal;
 
 pub use query::Freshness;

@@ -22,8 +22,8 @@ from natsfleet.shared.engine.handover import (
 from natsfleet.shared.engine.long_steps import LongStep
 from natsfleet.shared.engine.messages import Message, Subscription
 from natsfleet.shared.engine.mqtt import Grant, MqttSettings, SessionStart, WillProgress
-from natsfleet.shared.engine.operations import ArchiveChunk, DataKey, Operation, PeerId, TierUsage
-from natsfleet.shared.engine.queries import Query
+from natsfleet.shared.engine.operations import ArchiveChunk, DataKey, ObjectRequest, Operation, PeerId, TierUsage
+from natsfleet.shared.engine.queries import KeepLocal, Query, StoredObject
 from natsfleet.shared.engine.rule_specs import (
     MappingSpec,
     PermissionsSpec,
@@ -71,11 +71,13 @@ __all__ = [
     "Watchdog",
     "WebsocketError",
     "WebsocketSession",
+    "crc32c",
     "drop_origin_identities",
     "find_transform_error",
     "find_wildcard_reference",
     "is_reserved_subject",
     "join_entries",
+    "parse_keep_local",
     "profile_tick",
     "set_certificate_time",
     "set_thread_name",
@@ -373,6 +375,12 @@ class OfflineStore:
     def meta_entries(self, after: int) -> dict[int, bytes]: ...
     def open_stream(self, directory: str, group: int | None) -> None: ...
     def query(self, query: Query[object]) -> object: ...
+    def tier_objects(self) -> list[StoredObject]:
+        """Lists the objects that the open stream reads from."""
+    def wanted_range(self) -> ObjectRequest | None:
+        """Returns the get for which `archive` has stopped early, if it has."""
+    def supply_range(self, data: bytes) -> None:
+        """Takes the result of that get. Raises OSError if it is damaged."""
     def archive(self, first: int, size: int) -> ArchiveChunk: ...
 
 @final
@@ -678,6 +686,12 @@ def find_wildcard_reference(token: bytes) -> int | None:
 
 def set_thread_name(name: str) -> None:
     """Sets the name that `ps` shows for the calling thread (15 bytes at most)."""
+
+def parse_keep_local(text: str) -> KeepLocal | None:
+    """Parses the metadata `natsfleet.tier.keep_local`. Returns None if it is invalid."""
+
+def crc32c(data: bytes) -> int:
+    """Returns the checksum of a whole object, as in `StoredObject`. Other threads run meanwhile."""
 
 def spki_sha256(certificate_der: bytes) -> bytes | None:
     """Returns the SHA-256 of a certificate's SubjectPublicKeyInfo, or None if it cannot be parsed."""

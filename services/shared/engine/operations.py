@@ -9,7 +9,7 @@ from typing import Final, Generic, Literal, TypeAlias, TypeVar
 from msgspec import Struct, field
 
 from natsfleet.shared.engine.documents import StreamConfigJson
-from natsfleet.shared.engine.queries import LimitUse, StreamState, StreamSurvey
+from natsfleet.shared.engine.queries import LimitUse, StoredObject, StreamState, StreamSurvey, TierView
 
 META: Final = 0
 """Group ID of the meta group."""
@@ -462,6 +462,87 @@ class AwaitUsage(Operation[dict[int, int | None]], frozen=True):
     """
 
 
+class SetTiers(Operation[None], frozen=True):
+    """Sets how all tiers are used. Until then, the worker makes no requests to them. See `docs/design/tiers.md`."""
+
+    owner: int
+    """Names the cluster's folder in each tier. While it is 0, nothing is uploaded or deleted."""
+    full_accounts: Sequence[int]
+    """The accounts that have reached their limit for tiered bytes. Their objects are still rewritten and deleted."""
+    object_bytes: int
+    """The size of the messages in one object, or 0 for 16 MiB."""
+    upload_delay_ns: int
+    """How long the messages that are past `keep_local` wait for their object to fill."""
+    delete_delay_ns: int
+    """How long a retired object stays for the readers of replicas that lag. A secure delete does not wait."""
+
+
+ObjectAction: TypeAlias = Literal["put", "get", "delete", "forget"]
+"""What to do with an object.
+
+- `put`: Store `data` durably. No name is stored twice.
+- `get`: Read `length` bytes from `offset`.
+- `delete`: Delete it. That succeeds also if it does not exist.
+- `forget`: Drop its ranges from the cache, also those of gets in progress. This request is not finished.
+"""
+
+
+class ObjectRequest(Struct, frozen=True):
+    """A request to a tier, which `FinishObjectRequest` answers. The engine repeats what fails."""
+
+    id: int
+    action: ObjectAction
+    group: int
+    account: int
+    tier: str
+    name: str
+    """The object's path in the tier."""
+    offset: int
+    length: int
+    data: bytes
+    skips_cache: bool
+    """The cache must drop this range, and neither answer the get nor keep its result."""
+
+
+class AwaitObjectRequests(Operation[list[ObjectRequest]], frozen=True):
+    """Waits until there are requests to the tiers."""
+
+
+class FinishObjectRequest(Operation[None], frozen=True):
+    """Reports the end of a request to a tier. It has succeeded if `error` is empty."""
+
+    id: int
+    data: bytes
+    """The result of a get."""
+    error: str
+    is_missing: bool
+    """The tier has answered a get that the object does not exist."""
+
+
+class DetachTier(Operation[None], frozen=True):
+    """Has a stream that this node leads retire its objects. All its nodes must have reported this number as `recalled`."""
+
+    group: int
+    recalled: int
+
+
+class FindOrphans(Operation[list[str]], frozen=True):
+    """Gets those of the `names` in a stream's folder that may be deleted. Any replica's answer is right, and stays so."""
+
+    group: int
+    names: Sequence[str]
+
+
+class ListObjects(Operation[list[StoredObject]], frozen=True):
+    """Gets the objects that a stream reads from."""
+
+    group: int
+
+
+class TierStatuses(Operation[dict[int, TierView]], frozen=True):
+    """Gets the state of each open stream that names a tier or still has objects, by group."""
+
+
 class ConfigureReads(Operation[None], frozen=True):
     """Revokes all grants, and sets the fields of audit advisories and the limits on each account's waiting reads."""
 
@@ -650,7 +731,7 @@ class IsClockChecked(Operation[bool], frozen=True):
 
 
 class IsErased(Operation[bool], frozen=True):
-    """Gets whether a replica has applied `index`, and no file has a message that it has securely deleted."""
+    """Gets whether a replica has applied `index`, and no file or object has a message that it has securely deleted."""
 
     group: int
     index: int

@@ -77,6 +77,46 @@ class CopyView(Struct, frozen=True):
     """The stream's limits remove no later message."""
 
 
+class TierView(Struct, frozen=True):
+    """What a replica knows about its stream's tier."""
+
+    tier: str
+    """The tier that the stream names. It is empty while tiering is being turned off."""
+    is_leader: bool
+    local_bytes: int
+    """The size of the messages in this replica's blocks."""
+    tiered_bytes: int
+    """The size of the other messages."""
+    objects: int
+    """The number of objects, with those that await their deletion."""
+    object_bytes: int
+    """Their size in the tier."""
+    uploaded_seq: int
+    """The messages up to this sequence are in objects."""
+    lag_bytes: int
+    """About how much is past `keep_local` and not uploaded. Only the leader knows."""
+    lag_ns: int
+    """For how long an upload has been due without one succeeding. Only the leader knows."""
+    foreign_objects: int
+    """The objects of another owner or tier, which the leader is copying."""
+    undeleted_objects: int
+    """The objects that await their deletion."""
+    upload_error: str
+    """Why the last upload has failed, or an empty string."""
+    fetch_error: str
+    """Why the last fetch has failed, if that was within a minute."""
+    delete_error: str
+    """Why the last deletion has failed, or an empty string."""
+    damaged_object: str
+    """The name of an object that is missing or has failed its checksum, or an empty string."""
+    recalled: int
+    """It is 0 unless tiering is off and this replica needs no object any more. See `DetachTier`."""
+    chunk_hits: int
+    """The chunks that had been fetched ahead when a reader first needed them."""
+    chunk_misses: int
+    """The chunks that a reader has had to wait for."""
+
+
 class StreamView(Struct, frozen=True, omit_defaults=True):
     """A stream's state, and the paging of its subject counts."""
 
@@ -86,6 +126,7 @@ class StreamView(Struct, frozen=True, omit_defaults=True):
     limit: int
     dead_letters: list[DeadLetterBacklog] = field(default_factory=list)
     copy: CopyView | None = None
+    tier: TierView | None = None
 
 
 class LetterBackup(Struct, frozen=True):
@@ -382,6 +423,15 @@ class Sources(Query[list[SourceView]], frozen=True):
     """Limits the result to the sources with the origin, filters and transforms of this source configuration."""
 
 
+class KeepLocal(Struct, frozen=True):
+    """How much of a tiered stream stays on its replicas. Exactly one field is set."""
+
+    age_ns: int | None
+    """The messages that are younger than this."""
+    bytes: int | None
+    """The newest messages of this size."""
+
+
 class LimitUse(Struct, frozen=True):
     """How much of a limit is used. `limit` is the name of its option. `max` is 0 if the control plane knows it."""
 
@@ -396,6 +446,19 @@ class RefusedPublishes(Struct, frozen=True):
     error: ApiError
     count: int
     subject: str
+
+
+class StoredObject(Struct, frozen=True):
+    """An object that a stream reads from."""
+
+    tier: str
+    name: str
+    """Its path in the tier."""
+    first_seq: int
+    last_seq: int
+    bytes: int
+    checksum: int
+    """The CRC-32C of the whole object."""
 
 
 class WaitingConsumer(Struct, frozen=True):

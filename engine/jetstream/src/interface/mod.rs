@@ -3,6 +3,7 @@
 //! `spec/generate.py` derives the Python classes from these types.
 
 mod events;
+mod objects;
 mod operations;
 mod reports;
 
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use events::{Incident, IncidentKind, Reply, RoleName, StreamEvent};
+pub use objects::{ObjectAction, ObjectRequest};
 pub use operations::{GrantReads, Operation, OperationReply, Placement, StorageLimits, StreamUsage};
 pub use reports::{
     ArchiveChunk, DiskStatus, EncryptionProgress, FollowerStatus, NodeStatus, QuotaUse, RaftStatus, ReadCounters,

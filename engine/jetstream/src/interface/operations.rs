@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use natsfleet_streams::api::{Storage, StreamConfig, StreamSetup, StreamState};
+use natsfleet_streams::api::{Storage, StoredObject, StreamConfig, StreamSetup, StreamState, TierView};
 use natsfleet_streams::raft::{PeerId, Seat};
 use natsfleet_streams::stream::{BatchLimits, InfoTemplate, NamedPeer};
 
 use super::{
-    ArchiveChunk, DiskWaitTotals, EncryptionProgress, NodeStatus, QuotaUse, RaftStatus, ReplicaProblem, StoredBytes,
-    StreamCounts, SurveyStep,
+    ArchiveChunk, DiskWaitTotals, EncryptionProgress, NodeStatus, ObjectRequest, QuotaUse, RaftStatus, ReplicaProblem,
+    StoredBytes, StreamCounts, SurveyStep,
 };
 use crate::storage::encryption::DataKey;
 
@@ -188,6 +188,47 @@ pub enum Operation {
     /// sizes by group, and none for a stream that this node no longer reports.
     AwaitUsage {},
 
+    /// Sets how all tiers are used. Until then, the worker makes no requests to them. See `docs/design/tiers.md`.
+    SetTiers {
+        /// Names the cluster's folder in each tier. While it is 0, nothing is uploaded or deleted.
+        owner: u64,
+        /// The accounts that have reached their limit for tiered bytes. Their objects are still rewritten and deleted.
+        full_accounts: Vec<u32>,
+        /// The size of the messages in one object, or 0 for 16 MiB.
+        object_bytes: u64,
+        /// How long the messages that are past `keep_local` wait for their object to fill.
+        upload_delay_ns: i64,
+        /// How long a retired object stays for the readers of replicas that lag. A secure delete does not wait.
+        delete_delay_ns: i64,
+    },
+    /// Waits until there are requests to the tiers.
+    AwaitObjectRequests {},
+    /// Reports the end of a request to a tier. It has succeeded if `error` is empty.
+    FinishObjectRequest {
+        id: u64,
+        /// The result of a get.
+        data: Vec<u8>,
+        error: String,
+        /// The tier has answered a get that the object does not exist.
+        is_missing: bool,
+    },
+    /// Has a stream that this node leads retire its objects. All its nodes must have reported this number as `recalled`.
+    DetachTier {
+        group: u32,
+        recalled: u64,
+    },
+    /// Gets those of the `names` in a stream's folder that may be deleted. Any replica's answer is right, and stays so.
+    FindOrphans {
+        group: u32,
+        names: Vec<String>,
+    },
+    /// Gets the objects that a stream reads from.
+    ListObjects {
+        group: u32,
+    },
+    /// Gets the state of each open stream that names a tier or still has objects, by group.
+    TierStatuses {},
+
     /// Revokes all grants, and sets the fields of audit advisories and the limits on each account's waiting reads.
     ConfigureReads {
         server: String,
@@ -245,7 +286,7 @@ pub enum Operation {
     IsClockChecked {
         peers: u32,
     },
-    /// Gets whether a replica has applied `index`, and no file has a message that it has securely deleted.
+    /// Gets whether a replica has applied `index`, and no file or object has a message that it has securely deleted.
     IsErased {
         group: u32,
         index: u64,
@@ -279,6 +320,10 @@ pub enum OperationReply {
     Archive(ArchiveChunk),
     Restore(usize),
     AwaitUsage(BTreeMap<u32, Option<u64>>),
+    AwaitObjectRequests(Vec<ObjectRequest>),
+    FindOrphans(Vec<String>),
+    ListObjects(Vec<StoredObject>),
+    TierStatuses(BTreeMap<u32, TierView>),
     GroupStatus(RaftStatus),
     GroupStatuses(BTreeMap<u32, RaftStatus>),
     Status(Box<NodeStatus>),

@@ -177,10 +177,11 @@ impl Checkpoints {
         self.reclaim_soon();
     }
 
-    /// Returns whether a replica has applied `index`, and no file has a message that it has securely deleted.
+    /// Returns whether a replica has applied `index`, and no file or object has a message that it has securely deleted.
     pub(crate) fn is_erased(&self, replicas: &Replicas, group: u32, index: u64) -> bool {
         let Some(stream) = replicas.get(group).map(Replica::stream) else { return false };
-        stream.applied() >= index && !stream.store().is_erasing() && !self.is_in_wal(group)
+        let is_erasing = stream.store().is_erasing() || stream.store().is_erasing_objects();
+        stream.applied() >= index && !is_erasing && !self.is_in_wal(group)
     }
 
     fn is_in_wal(&self, group: u32) -> bool {
@@ -328,7 +329,8 @@ impl Checkpoints {
         match outcome {
             CheckpointOutcome::Written { released_to } => {
                 raft.set_checkpoint(setup.group, released_to, self.clock.elapsed_ns());
-                self.rewrites.on_checkpoint_written(setup.group);
+                // A block is compressed only once a checkpoint has it.
+                self.rewrites.enqueue(setup.group);
             }
             CheckpointOutcome::StillFailing => {}
             CheckpointOutcome::Failed(fault) => {

@@ -1,4 +1,4 @@
-//! Background work on the store: checkpoints, disk space, re-encryption and scrubbing.
+//! Background work on the store: checkpoints, disk space, re-encryption, scrubbing and tiering.
 
 pub(crate) mod checkpoints;
 pub(crate) mod disk_space;
@@ -6,3 +6,4 @@ pub(crate) mod reencryption;
 pub(crate) mod repairs;
 pub(crate) mod rewrites;
 pub(crate) mod scrub;
+pub(crate) mod tiers;

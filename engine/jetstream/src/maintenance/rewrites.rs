@@ -41,8 +41,8 @@ impl Rewrites {
         self.changing.insert(group, now_ns);
     }
 
-    /// A block is compressed only once a checkpoint has it.
-    pub(super) fn on_checkpoint_written(&mut self, group: u32) {
+    /// Has a stream searched for work without waiting for the next review.
+    pub(super) fn enqueue(&mut self, group: u32) {
         self.queued.insert(group);
         self.signals.raise(Event::Queued(Queue::Rewrites));
     }

@@ -14,6 +14,8 @@ use crate::storage::wal::Raft;
 
 /// After this time a query is answered without the writes that preceded it.
 const WRITES_WAIT_NS: u64 = 500_000_000;
+/// Nothing tells a query that waits for the tier that its stream was removed.
+const RECHECK_NS: u64 = 1_000_000_000;
 
 /// Answers a query. Most do not wait at all.
 pub(crate) async fn answer(
@@ -33,7 +35,7 @@ pub(crate) async fn answer(
         if let Some(result) = result {
             return count_pending(job, group, Reply::Query(result?)).await;
         }
-        job.wait(Event::Free(group)).await;
+        job.wait(Event::Free(group).or_until(job.now_ns() + RECHECK_NS)).await;
         result = job.with_streams(|_, replicas| take_answer(replicas, group, request_id));
     }
 }
@@ -69,7 +71,7 @@ fn take_answer(replicas: &mut Replicas, group: u32, request_id: u64) -> Option<R
     let Some(stream) = replicas.get_mut(group).map(|replica| replica.stream_mut()) else {
         return Some(Err(unavailable()));
     };
-    stream.take_answer(request_id).or_else(|| (!stream.is_reading()).then(|| Err(unavailable())))
+    stream.take_answer(request_id).or_else(|| (!stream.has_query(request_id)).then(|| Err(unavailable())))
 }
 
 /// Returns the first consumer in a response whose `num_pending` is not known yet.

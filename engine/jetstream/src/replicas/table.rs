@@ -52,6 +52,8 @@ pub(crate) enum WantedJob {
     /// The budget was spent before the stream's timers or deliveries had their turn.
     Skipped(u32),
     Repair(u32),
+    /// The stream has something to do in its tier.
+    Tier(u32),
     /// An entry is delayed, and no earlier one is.
     DelayedEntries,
 }
@@ -325,6 +327,9 @@ impl Replicas {
             if replica.stream().needs_repair() && self.repairing.insert(group) {
                 self.wanted_jobs.push(WantedJob::Repair(group));
             }
+            if replica.stream().has_tier_news() {
+                self.wanted_jobs.push(WantedJob::Tier(group));
+            }
             is_unfinished = replica.stream().is_busy() || replica.stream().is_reading();
             if let Some(error) = replica.detect_write_error() {
                 self.events.warn(format!("stream {:?} cannot write messages: {error}", replica.stream().setup().name));
@@ -354,9 +359,9 @@ impl Replicas {
         );
     }
 
-    /// Schedules a repair if a read or a checkpoint has found damage.
+    /// Schedules a repair if a read or a checkpoint has found damage, and the fetches that a read has asked for.
     pub(crate) fn notice_damage(&mut self, group: u32) {
-        if self.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
+        if self.get(group).is_some_and(|replica| replica.stream().needs_repair() || replica.stream().has_tier_news()) {
             self.process_effects(group);
         }
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use natsfleet_driver::sys::lock;
 
-/// Something that a job can wait for. The number is a Raft group.
+/// Something that a job can wait for. A `u32` is a Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
     /// The worker has proposed the entries of its input so far, and applied the committed ones.
@@ -19,6 +19,8 @@ pub(crate) enum Event {
     OutputRoom,
     /// The control plane has done its part of a leadership transfer.
     Prepared(u32),
+    /// The control plane has finished the request to a tier that has this ID.
+    Answered(u64),
     /// One of the node's queues has a new item, or can go on.
     Queued(Queue),
 }

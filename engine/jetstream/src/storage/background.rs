@@ -23,6 +23,8 @@ pub(crate) const REWRITE_THREADS: usize = 2;
 /// Opening a stream mostly needs a core.
 const OPEN_THREADS: usize = 2;
 const LOAD_THREADS: usize = 4;
+/// They compress and encrypt the objects for a tier.
+const ENCODE_THREADS: usize = 2;
 /// On a busy CPU, replaying a backlog yields to live traffic.
 const LOAD_NICE: i32 = 15;
 /// So do checkpoints, rewrites and the freeing of memory, but less, because a stream waits for an overdue checkpoint.
@@ -43,6 +45,7 @@ pub(crate) struct Background {
     writeback: TaskPool,
     loads: TaskPool,
     urgent_loads: TaskPool,
+    encodings: TaskPool,
     writebacks: Arc<AtomicUsize>,
     writing: Arc<Writing>,
     on_end: Arc<OnEnd>,
@@ -127,6 +130,7 @@ impl Default for Background {
             writeback: TaskPool::for_disk("nf-writeback", 1),
             loads: TaskPool::for_disk("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
             urgent_loads: TaskPool::for_disk("nf-read", LOAD_THREADS),
+            encodings: TaskPool::new("nf-encode", ENCODE_THREADS).with_nice(HOUSEKEEPING_NICE),
             writebacks: Arc::default(),
             writing: Arc::default(),
             on_end: Arc::default(),
@@ -212,9 +216,24 @@ impl Background {
             LoadPriority::Low => &self.loads,
             LoadPriority::High => &self.urgent_loads,
         };
+        self.run(pool, group, read);
+    }
+
+    /// Runs `encode`, which needs a core for long.
+    pub(super) fn encode(&self, group: u32, encode: impl FnOnce() + Send + 'static) {
+        self.run(&self.encodings, group, encode);
+    }
+
+    /// Returns whether a task that reports its end is queued or running.
+    #[cfg(test)]
+    pub(super) fn has_tasks(&self) -> bool {
+        Arc::strong_count(&self.on_end) > 1
+    }
+
+    fn run(&self, pool: &TaskPool, group: u32, task: impl FnOnce() + Send + 'static) {
         let on_end = Arc::clone(&self.on_end);
         pool.spawn(move || {
-            read();
+            task();
             on_end.call(group);
         });
     }

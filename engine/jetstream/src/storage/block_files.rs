@@ -317,7 +317,10 @@ impl BlockFiles {
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             let name = entry.file_name().to_str().and_then(|text| FileName::parse(text.strip_suffix(TEMP_SUFFIX)?));
-            if matches!(name, Some(FileName::Block(_) | FileName::Compressed(_) | FileName::Pages { .. })) {
+            if matches!(
+                name,
+                Some(FileName::Block(_) | FileName::Compressed(_) | FileName::Outline(_) | FileName::Pages { .. })
+            ) {
                 self.failures.remove_file(&entry.path());
             }
         }

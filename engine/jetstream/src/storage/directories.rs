@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex};
 
 use natsfleet_driver::host::HostFile;
 use natsfleet_driver::sys::files::is_layered;
-use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageError};
+use natsfleet_streams::store::{check_versions, FileName, IndexCache, LoadPriority, StorageError};
 
-use super::background::Background;
+use super::background::{Background, Pending};
 use super::block_files::BlockFiles;
 use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
@@ -69,6 +69,33 @@ impl StreamDirs {
     /// Has the threads that work on the streams' files call `wake` when they have a result.
     pub(crate) fn wake_after_tasks(&self, wake: impl Fn(u32) + Send + Sync + 'static) {
         self.background.wake_after_tasks(wake);
+    }
+
+    /// Has another thread encode an object of a stream.
+    pub(crate) fn encode_later<T: Send + 'static>(
+        &self,
+        group: u32,
+        encode: impl FnOnce() -> T + Send + 'static,
+    ) -> Pending<T> {
+        let mut pending = Pending::default();
+        self.background.encode(group, pending.start(encode));
+        pending
+    }
+
+    /// Has another thread decode a chunk for which a reader of a stream waits.
+    pub(crate) fn decode_later<T: Send + 'static>(
+        &self,
+        group: u32,
+        decode: impl FnOnce() -> T + Send + 'static,
+    ) -> Pending<T> {
+        let mut pending = Pending::default();
+        self.background.load(group, LoadPriority::High, pending.start(decode));
+        pending
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_tasks(&self) -> bool {
+        self.background.has_tasks()
     }
 
     pub(crate) fn index_cache(&self) -> IndexCache {
@@ -201,9 +228,12 @@ impl StreamDirs {
         }
     }
 
-    /// Returns whether a stream's directory holds message blocks.
+    /// Returns whether a stream's directory holds message blocks, or outlines of them.
     pub(crate) fn has_blocks(&self, group: u32) -> io::Result<bool> {
-        Ok(self.files(group)?.iter().any(|name| matches!(name, FileName::Block(_) | FileName::Compressed(_))))
+        Ok(self
+            .files(group)?
+            .iter()
+            .any(|name| matches!(name, FileName::Block(_) | FileName::Compressed(_) | FileName::Outline(_))))
     }
 
     /// Fails if the disk does not return the bytes of a stream's checkpoints.

@@ -5,15 +5,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use natsfleet_streams::api::{Query, QueryReply};
+use natsfleet_streams::api::{Query, QueryReply, StoredObject};
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
-use natsfleet_streams::store::Unreadable;
+use natsfleet_streams::store::{Fetch, Unreadable};
 use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
 
 use super::block_files::BlockFiles;
 use super::checkpoint_files;
-use super::encryption::Keys;
+use super::encryption::{Keys, ObjectCipher};
 use super::manifest::Manifest;
 use super::stream_files::StreamFiles;
 use super::wal::{describe_corruption, META};
@@ -24,6 +24,8 @@ pub struct OfflineStore {
     raft: MultiRaft<ReadOnlyWal>,
     keys: Keys,
     stream: Option<Stream<StreamFiles>>,
+    /// The chunk at which `archive` has stopped.
+    wanted: Option<Fetch>,
     findings: Vec<String>,
 }
 
@@ -41,7 +43,7 @@ impl OfflineStore {
             .filter_map(describe_corruption)
             .chain(checkpoint_files::list_damage(directory, &keys, &mut manifest, raft.newest_segment())?)
             .collect();
-        Ok(Self { raft, keys, stream: None, findings })
+        Ok(Self { raft, keys, stream: None, wanted: None, findings })
     }
 
     /// Returns the corruption found since the last call.
@@ -62,6 +64,7 @@ impl OfflineStore {
     /// Opens the stream in a directory, and replays the WAL entries of `group` if one is given.
     pub fn open_stream(&mut self, directory: PathBuf, group: Option<u32>) -> io::Result<()> {
         self.stream = None;
+        self.wanted = None;
         let has_whole_log = group.and_then(|group| self.raft.status(group, 0)).is_some_and(|view| view.compacted == 0);
         let disk = match has_whole_log && !directory.try_exists()? {
             true => BlockFiles::open_missing(directory, self.keys.clone(), &Arc::default()),
@@ -98,15 +101,44 @@ impl OfflineStore {
         self.stream()?.query(query, 0).map_err(|error| io::Error::other(error.description))
     }
 
+    /// Lists the objects that the open stream reads from.
+    pub fn objects(&mut self) -> io::Result<Vec<StoredObject>> {
+        Ok(self.stream()?.objects())
+    }
+
+    /// Returns the chunk that `archive` needs from a tier, if it has stopped for one.
+    pub fn wanted_chunk(&self) -> Option<&Fetch> {
+        self.wanted.as_ref()
+    }
+
+    /// Takes the stored bytes of the wanted chunk. If they are damaged, it fails and still wants the chunk.
+    pub fn supply_chunk(&mut self, stored: Vec<u8>) -> io::Result<()> {
+        let fetch = self.wanted.clone().ok_or_else(|| io::Error::other("no chunk is wanted"))?;
+        let damaged = || io::Error::other(format!("object {} is damaged", fetch.place.object.name()));
+        let chunk = fetch.place.decode(stored, &ObjectCipher).ok_or_else(damaged)?;
+        self.stream()?.on_fetched(&fetch, Ok(chunk), 0);
+        self.wanted = None;
+        Ok(())
+    }
+
     /// Returns the sequence to continue from (0 at the end) and about `bytes` of messages in backup format. Damaged
-    /// messages are left out, and are among the findings at the end.
+    /// messages are left out, and are among the findings at the end. It stops early if it wants a chunk from a tier.
     pub fn archive(&mut self, mut from: u64, bytes: usize) -> io::Result<(u64, Vec<u8>)> {
+        let unsupplied = self.wanted.take();
         let (stream, mut data) = (self.stream()?, Vec::new());
+        if let Some(fetch) = unsupplied {
+            stream.cancel_fetch(&fetch);
+        }
         let next = loop {
             match stream.archive(from, u64::MAX, bytes, &mut data) {
                 Ok(next) => break next,
                 Err(Unreadable { seq, system_error: None }) => from = seq + 1,
-                Err(unreadable) => return Err(io::Error::other(unreadable)),
+                Err(unreadable) => {
+                    let seq = unreadable.seq;
+                    let fetch = stream.start_fetches().pop().ok_or_else(|| io::Error::other(unreadable))?;
+                    self.wanted = Some(fetch);
+                    return Ok((seq, data));
+                }
             }
         };
         let damaged = stream.store().corrupt();

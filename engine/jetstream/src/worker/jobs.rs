@@ -11,6 +11,7 @@ use crate::api_reads::ReadContext;
 use crate::interface::Reply;
 use crate::maintenance::checkpoints::{self, Checkpoints};
 use crate::maintenance::rewrites;
+use crate::maintenance::tiers::{self, Tiers};
 use crate::replicas::jobs::{HasPart, HasStreams};
 use crate::replicas::proposer::DELAY_NS;
 use crate::replicas::queries::count_pending;
@@ -50,6 +51,12 @@ impl HasPart<Checkpoints> for StreamWorker {
 impl HasPart<LeaderTransfers> for StreamWorker {
     fn part(&mut self) -> (&mut LeaderTransfers, &mut Raft, &mut Replicas) {
         (&mut self.transfers, &mut self.raft, &mut self.replicas)
+    }
+}
+
+impl HasPart<Tiers> for StreamWorker {
+    fn part(&mut self) -> (&mut Tiers, &mut Raft, &mut Replicas) {
+        (&mut self.tiers, &mut self.raft, &mut self.replicas)
     }
 }
 
@@ -125,6 +132,7 @@ impl StreamWorker {
             WantedJob::Repair(group) => {
                 self.scheduler.spawn_after(self.replicas.owner(group), Wait::YIELD, move |worker| worker.repair(group))
             }
+            WantedJob::Tier(group) => tiers::wake(self, group),
             WantedJob::DelayedEntries => {
                 self.scheduler.spawn_after(Owner::NODE, Wait::until(self.clock.elapsed_ns() + DELAY_NS), |worker| {
                     worker.replicas.end_delays();

@@ -49,6 +49,7 @@ use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::reencryption::Reencryption;
 use crate::maintenance::repairs::Repairs;
 use crate::maintenance::scrub::Scrubber;
+use crate::maintenance::tiers::Tiers;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
@@ -109,6 +110,7 @@ pub(crate) struct StreamWorker {
     scrubber: Scrubber,
     repairs: Repairs,
     reencryption: Reencryption,
+    tiers: Tiers,
     file_checks: FileChecks,
     dirs: StreamDirs,
     /// Held until it is renewed after the first WAL write.
@@ -190,6 +192,7 @@ impl StreamWorker {
             conversions: Conversions::default(),
             meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
+            tiers: Tiers::new(dirs.clone(), node.keys.clone(), signals.clone(), clock, Arc::clone(&events)),
             repairs: Repairs::new(dirs.clone(), peers.clone(), signals.clone(), clock, Arc::clone(&events)),
             snapshots: SnapshotTransfers::new(dirs.clone(), signals.clone(), clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
@@ -288,6 +291,7 @@ impl StreamWorker {
         self.run_jobs_after_commit();
         self.send_notes();
         self.reencryption.log_failures();
+        self.tiers.hand_out_requests();
         self.replicas.flush_outgoing(&self.exchange);
         if self.index_cache.is_nearly_full() {
             self.trim_index_cache();

@@ -5,10 +5,12 @@ use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder, Query};
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::stream::CLOCK_STEP_NS;
+use natsfleet_streams::tier::TierSettings;
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
 use crate::interface::{Operation, OperationReply, Reply, StreamCounts};
+use crate::maintenance::tiers::{self, Answer};
 use crate::replicas::quotas::Writer;
 use crate::replicas::replica::Replica;
 use crate::replicas::{archives, queries};
@@ -185,6 +187,7 @@ impl StreamWorker {
             Operation::EndSyncIntervals {} => self.raft.end_sync_intervals(now_ns),
             Operation::SetKeys { keys } => {
                 self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?;
+                tiers::wake_all(self);
                 self.scheduler.wake(Event::Queued(Queue::Reencryption))
             }
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),
@@ -203,6 +206,37 @@ impl StreamWorker {
             Operation::AwaitUsage {} => {
                 self.replicas.await_usage(request_id);
                 return Ok(None);
+            }
+
+            Operation::SetTiers { owner, full_accounts, object_bytes, upload_delay_ns, delete_delay_ns } => {
+                self.tiers
+                    .configure(TierSettings { owner, object_bytes, upload_delay_ns, delete_delay_ns }, full_accounts);
+                tiers::wake_all(self);
+            }
+            Operation::AwaitObjectRequests {} => {
+                self.tiers.await_requests(request_id);
+                return Ok(None);
+            }
+            Operation::FinishObjectRequest { id, data, error, is_missing } => {
+                let result = if error.is_empty() { Ok(data) } else { Err(error) };
+                self.tiers.finish_request(id, Answer { result, is_missing });
+            }
+            Operation::DetachTier { group, recalled } => {
+                let detached = self.replicas.update(group, |stream, effects| stream.detach_tier(recalled, effects));
+                detached.ok_or(ErrorCode::StreamNotFound)?
+            }
+            Operation::FindOrphans { group, names } => {
+                let stream = self.replicas.get(group).ok_or(ErrorCode::StreamNotFound)?.stream();
+                return reply(OperationReply::FindOrphans(stream.find_orphans(self.tiers.owner(), names)));
+            }
+            Operation::ListObjects { group } => {
+                let stream = self.replicas.get(group).ok_or(ErrorCode::StreamNotFound)?.stream();
+                return reply(OperationReply::ListObjects(stream.objects()));
+            }
+            Operation::TierStatuses {} => {
+                let views =
+                    self.replicas.iter().filter_map(|(group, replica)| Some((group, replica.stream().tier_view()?)));
+                return reply(OperationReply::TierStatuses(views.collect()));
             }
 
             Operation::ConfigureReads { server, domain, seed, info_limit, request_limit } => {

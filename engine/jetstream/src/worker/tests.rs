@@ -13,6 +13,7 @@ mod page_files;
 mod payload_files;
 mod repairs;
 mod retention;
+mod tiers;
 mod workers;
 
 use std::fs;

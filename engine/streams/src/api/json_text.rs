@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::KeepLocal;
 use crate::encoding::times::parse_duration;
 
 /// A JSON value that is kept as text. A parsed object takes about five times as much memory.
@@ -64,6 +65,9 @@ pub struct StreamMetadata {
     pub(crate) site_bytes_max: Option<u64>,
     /// The stream is the copy of an enrolled site, and goes into a merged stream.
     pub(crate) is_merged: bool,
+    /// The tier that takes the messages which are past `keep_local`.
+    pub(crate) tier: Option<Box<str>>,
+    pub(crate) keep_local: KeepLocal,
 }
 
 impl From<Value> for StreamMetadata {
@@ -81,6 +85,8 @@ impl From<Value> for StreamMetadata {
                 .and_then(|text| text.parse().ok())
                 .filter(|&bytes| bytes > 0),
             is_merged: value["natsfleet-edge.into"].as_str().is_some_and(|name| !name.is_empty()),
+            tier: value["natsfleet.tier"].as_str().filter(|name| !name.is_empty()).map(Box::from),
+            keep_local: value["natsfleet.tier.keep_local"].as_str().and_then(KeepLocal::parse).unwrap_or_default(),
             text: value.into(),
         }
     }

@@ -18,6 +18,7 @@ mod notes;
 mod notifications;
 mod queries;
 mod survey;
+mod tiers;
 
 pub use crate::encoding::json::EncodedJson;
 pub use audit::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
@@ -43,6 +44,7 @@ pub use queries::{
     DeadLetterBacklog, EarlierOrigin, InfoRequest, LetterBackup, LostMessages, PriorityGroupState, Query, QueryReply,
     SequenceInfo, SourceView, StoredMessage, StreamState, StreamView,
 };
+pub use tiers::{KeepLocal, StoredObject, TierView};
 
 /// Highest supported `Nats-Required-Api-Level`.
 const API_LEVEL: i64 = 5;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApiError, ConsumerConfig, EncodedJson, SavedPosition, StreamConfig};
+use super::{ApiError, ConsumerConfig, EncodedJson, SavedPosition, StreamConfig, TierView};
 use crate::encoding::is_default;
 
 /// A read of a stream's local replica.
@@ -137,6 +137,8 @@ pub struct StreamView {
     pub dead_letters: Vec<DeadLetterBacklog>,
     #[serde(skip_serializing_if = "is_default")]
     pub copy: Option<CopyView>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tier: Option<TierView>,
 }
 
 /// What a stream knows of the copy that its metadata names.

@@ -446,7 +446,7 @@ impl Consumer {
         let is_replaced = replaced.is_some();
         let num_pending = self.num_pending(ctx.store).saturating_sub(u64::from(!is_redelivery && !is_replaced));
         let found = match replaced {
-            Some(subject) => Ok(self.read_replaced(seq, subject, ctx.store)),
+            Some(subject) => self.read_replaced(seq, subject, ctx.store),
             None => ctx.store.message(seq),
         };
         let message = match found {
@@ -457,6 +457,7 @@ impl Consumer {
                 return None;
             }
             Err(_) => {
+                self.leader.replaced.extend(replaced.map(|subject| (seq, subject)));
                 self.await_repair(ctx.now_ns);
                 return None;
             }

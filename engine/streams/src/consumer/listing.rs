@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{AckPolicy, Consumer, ConsumerConfig, DeliverPolicy};
 use crate::api::Command;
 use crate::encoding::binary::{Reader, Writer};
-use crate::store::{BlockStorage, Message, Store, SubjectId};
+use crate::store::{BlockStorage, Message, Store, SubjectId, Unreadable};
 
 /// The undelivered messages of a listing that later ones have replaced. There is at most one for each listed key.
 pub(super) type Replaced = BTreeMap<u64, SubjectId>;
@@ -57,7 +57,9 @@ impl Consumer {
     #[cold]
     pub(super) fn has_lost_value(&self, seq: u64, store: &mut Store<impl BlockStorage>) -> bool {
         let Some(&subject) = self.leader.replaced.get(&seq).filter(|_| !self.config.headers_only) else { return false };
-        store.removed_message(seq).is_none() && self.find_last_of(subject, store).is_some()
+        store.is_record_fetched(seq)
+            && store.removed_message(seq).is_none()
+            && self.find_last_of(subject, store).is_some()
     }
 
     /// The ID may belong to another subject if the key has been removed since.
@@ -73,12 +75,17 @@ impl Consumer {
         seq: u64,
         subject: SubjectId,
         store: &'s mut Store<impl BlockStorage>,
-    ) -> Option<Message<'s>> {
-        if store.removed_message(seq).is_some() {
-            return store.removed_message(seq);
+    ) -> Result<Option<Message<'s>>, Unreadable> {
+        if !store.is_record_fetched(seq) {
+            return Err(store.describe_unfetched(seq));
         }
-        let last = self.find_last_of(subject, store).filter(|_| self.config.headers_only)?;
-        store.message(last).ok()?.filter(|message| self.filter.matches(message.subject))
+        if store.removed_message(seq).is_some() {
+            return Ok(store.removed_message(seq));
+        }
+        let Some(last) = self.find_last_of(subject, store).filter(|_| self.config.headers_only) else {
+            return Ok(None);
+        };
+        Ok(store.message(last)?.filter(|message| self.filter.matches(message.subject)))
     }
 
     pub(super) fn save_replaced(&self, out: &mut Writer<'_>) {

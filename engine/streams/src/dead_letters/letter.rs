@@ -62,7 +62,8 @@ impl Letter {
         let GiveUpRecord { seq, deliveries, .. } = *record;
         let subject = store.subject_of(seq).and_then(|subject| store.subject(subject));
         let subject = subject.map(|subject| subject.name().to_vec()).unwrap_or_default();
-        // Without a copy, the letter holds the message in the stream.
+        // Without a copy, the letter holds the message in the stream. No entry may read a message from the tier.
+        let may_copy = may_copy && seq > store.uploaded_seq();
         let message = store.pinned(seq);
         let time_ns = message.as_ref().map_or(0, |message| message.time_ns);
         let copy = message

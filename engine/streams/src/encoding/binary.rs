@@ -61,6 +61,17 @@ pub(crate) fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     None
 }
 
+/// Writes `number` as its difference from `previous`. A small difference of either sign takes few bytes.
+pub(crate) fn push_difference(out: &mut Vec<u8>, previous: i64, number: i64) {
+    let difference = number.wrapping_sub(previous);
+    push_varint(out, ((difference << 1) ^ (difference >> 63)) as u64);
+}
+
+pub(crate) fn read_difference(rest: &mut &[u8], previous: i64) -> Option<i64> {
+    let encoded = read_varint(rest)?;
+    Some(previous.wrapping_add((encoded >> 1) as i64 ^ -((encoded & 1) as i64)))
+}
+
 /// Appends to a buffer.
 pub(crate) struct Writer<'a>(pub(crate) &'a mut Vec<u8>);
 

@@ -17,11 +17,14 @@ use crate::store::{
 const SUBJECTS_MAX: usize = 1024;
 /// The default and the largest `max_bytes` of a batch response.
 const BYTES_MAX: i64 = 64 << 20;
+/// While a `multi_last` waits, so many of its next messages are fetched from the tier.
+const FETCHED_AHEAD_MAX: usize = 16;
 /// Sending this many bytes counts as one unit of work.
 const BYTES_PER_UNIT: u64 = 64;
 
 const BAD_REQUEST: &str = "408 Bad Request";
 const NOT_FOUND: &str = "404 Message Not Found";
+const CHANGED: &str = "503 Messages Changed";
 
 /// Whether an answer reflects every acknowledged write. Other answers have a `Natsfleet-Stale` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,9 +112,18 @@ pub(crate) struct DirectGet {
     count: MatchCount,
     latest: LastPerSubject,
     position: BatchPosition,
+    /// The last sequence that a `multi_last` considers, once that is known.
+    up_to: Option<u64>,
 }
 
 impl DirectGet {
+    /// Lets the get go on after the stream has changed. Unless it has sent a message, it starts again.
+    pub(crate) fn prepare_for_changes(&mut self) {
+        if self.position.sent == 0 {
+            *self = Self::default();
+        }
+    }
+
     /// Responds with messages or a status. Takes the replica's freshness and returns the answer's. This call sends nothing
     /// if it needs a message that cannot be read.
     pub(crate) fn advance(
@@ -207,7 +219,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
                 return Err(scope.rejection().into());
             }
         }
-        Ok(self.store.await_message(seq, self.step)?)
+        Ok(self.store.await_payload(seq, self.step)?)
     }
 
     /// Returns the first sequence at or after a time, which may not be assigned yet.
@@ -218,11 +230,13 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
 
     /// Sends the last message of each matching subject, in sequence order.
     fn send_multi_last(&mut self, request: &GetRequest, progress: &mut DirectGet) -> Result<(), Failure> {
-        let up_to = match (request.up_to_time_ns, request.up_to_seq) {
-            (Some(time_ns), _) => self.seq_from(time_ns, &mut progress.search.time)? - 1,
-            (None, 0) => self.store.totals().last_seq,
-            (None, seq) => seq,
+        let up_to = match (progress.up_to, request.up_to_time_ns, request.up_to_seq) {
+            (Some(known), ..) => known,
+            (None, Some(time_ns), _) => self.seq_from(time_ns, &mut progress.search.time)? - 1,
+            (None, None, 0) => self.store.totals().last_seq,
+            (None, None, seq) => seq,
         };
+        progress.up_to = Some(up_to);
         let DirectGet { filter, latest, position, .. } = progress;
         let filter = filter.get_or_insert_with(|| Filter::new(request.multi_last.iter().map(String::as_bytes)));
         self.gaps.check_values(filter, self.store)?;
@@ -235,7 +249,19 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         }
         position.total = found.range(request.seq..).count() as u64;
         // Only the headers tell the subjects apart, so `no_hdr` does not apply.
-        self.send_all(position, request, false, |_, from| Ok(found.range(from.max(request.seq)..).next().copied()))?;
+        let sent =
+            self.send_all(position, request, false, |_, from| Ok(found.range(from.max(request.seq)..).next().copied()));
+        match sent {
+            // The message was removed while the get waited for the tier, and its subject may well have another.
+            Err(Failure::Status(NOT_FOUND)) => return Err(CHANGED.into()),
+            Err(Failure::Halt(Halt::Unfinished)) if self.store.uploaded_seq() > 0 => {
+                for &seq in found.range(position.last_seq + 1..).take(FETCHED_AHEAD_MAX) {
+                    self.store.is_fetched(seq);
+                }
+                return sent;
+            }
+            _ => sent?,
+        }
         self.send_status("204 EOB", |out| {
             position.push_headers(out);
             push_number(out, "Nats-UpTo-Sequence", up_to);
@@ -252,9 +278,12 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         if subjects.is_some() {
             self.gaps.check_values(filter, self.store)?;
         }
-        let start =
-            request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns, &mut search.time))?;
-        position.total = count.advance(self.store, filter, start, step)?;
+        let mut start = 0;
+        if position.sent == 0 {
+            start =
+                request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns, &mut search.time))?;
+            position.total = count.advance(self.store, filter, start, step)?;
+        }
         match position.total {
             _ if request.batch < 0 => {}
             0 => return Err(NOT_FOUND.into()),

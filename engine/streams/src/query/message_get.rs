@@ -47,7 +47,7 @@ impl MessageSearch {
         }
         match self.advance(store, request, step) {
             Ok(seq) => {
-                seq.map_or(Ok(()), |seq| store.await_message(seq, step))?;
+                seq.map_or(Ok(()), |seq| store.await_payload(seq, step))?;
                 Ok(read_message(store, gaps, seq, request))
             }
             Err(Halt::Unreadable(cause)) => Ok(Err(cause.into())),

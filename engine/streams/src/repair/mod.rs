@@ -229,6 +229,7 @@ impl Repair {
             stream.retry_indexes();
             stream.store_mut().retry_reads();
         }
+        stream.store_mut().copy_damaged_from_tier();
         self.read_error_since_ns = stream.store().read_error().map(|_| self.read_error_since_ns.unwrap_or(now_ns));
         if !stream.must_reopen() {
             let lacked_subjects = stream.store().check_index().is_err();
@@ -396,7 +397,11 @@ impl Repair {
             return;
         }
         store.drop_caches();
-        let is_damaged = |seq: &u64| matches!(store.message(*seq), Err(Unreadable { system_error: None, .. }));
+        let uploaded_seq = store.uploaded_seq();
+        // An object has the earlier ones.
+        let is_damaged = |seq: &u64| {
+            *seq > uploaded_seq && matches!(store.message(*seq), Err(Unreadable { system_error: None, .. }))
+        };
         let lost: SeqSet = failed.iter().take(LOSS_SEQS_MAX).filter(is_damaged).collect();
         if !lost.is_empty() {
             stream.propose_loss(&lost, applied_max, out);

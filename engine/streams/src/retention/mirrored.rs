@@ -73,7 +73,7 @@ impl<B: BlockStorage> Contents<B> {
         if self.consumers.is_watched(&subject) {
             self.store.await_message(seq, step)?;
             self.store.add_work(MESSAGE_WORK);
-            let is_deleted = self.store.message(seq).ok().flatten().as_ref().is_some_and(is_deletion);
+            let is_deleted = self.store.outline(seq).ok().flatten().as_ref().is_some_and(is_deletion);
             self.consumers.queue_marker(&subject, seq, is_deleted, self.may_lack_keys);
         }
         self.history.on_vanished(seq, &subject);

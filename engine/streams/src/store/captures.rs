@@ -6,6 +6,7 @@
 //! before the reader are given up. A block that a capture still needs is not compacted, so no other file has its records.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 use super::files::{BlockStorage, FileName, StorageError, Unreadable};
 use super::lookup::first_live;
@@ -111,6 +112,23 @@ impl Capture {
         self.frozen.contains(&block)
     }
 
+    /// Returns whether it may read messages of a range from the tier that the store has removed.
+    fn needs_objects(&self, seqs: &RangeInclusive<u64>) -> bool {
+        if self.frozen.is_empty() {
+            return false;
+        }
+        for captured in self.blocks.range(self.place_from(*seqs.start())..) {
+            let segment = captured.frozen.as_ref().map(|frozen| &frozen.segment);
+            if segment.is_some_and(|segment| segment.is_freed() && segment.first <= *seqs.end()) {
+                return true;
+            }
+            if captured.end_seq > *seqs.end() {
+                break;
+            }
+        }
+        false
+    }
+
     /// Gives up the blocks before `seq`, and returns whether one of them was frozen.
     fn pass(&mut self, seq: u64) -> bool {
         let frozen_before = self.frozen.len();
@@ -157,8 +175,14 @@ impl<B: BlockStorage> Store<B> {
         Some(CaptureUse {
             reads: capture.reads,
             kept_bytes: frozen.filter(|frozen| frozen.is_retired).map(|frozen| u64::from(frozen.segment.end)).sum(),
-            delays_erasure: capture.frozen.iter().any(|&block| self.erasures.holds(FileName::Block(block))),
+            delays_erasure: capture.frozen.iter().any(|&block| self.erasures.holds(FileName::Block(block)))
+                || self.erased_objects().any(|object| capture.needs_objects(&object.id.seqs())),
         })
+    }
+
+    /// Returns whether the objects of a range must stay as they are, because a capture has messages that only they hold.
+    pub(crate) fn captures_need_objects(&self, seqs: RangeInclusive<u64>) -> bool {
+        self.captures.iter().any(|capture| capture.needs_objects(&seqs))
     }
 
     /// Freezes a block for the captures that have the message `seq`, which is about to be removed from it.
@@ -243,10 +267,13 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
-    /// Like `await_message`, for a message that `next_at` has returned.
+    /// Like `await_payload`, for a message that `next_at` has returned.
     pub(crate) fn await_message_at(&mut self, moment: Moment, seq: u64, step: Step) -> Result<(), Unfinished> {
-        let Some(index) = self.sole_holder(moment, seq) else { return self.await_message(seq, step) };
+        let Some(index) = self.sole_holder(moment, seq) else { return self.await_payload(seq, step) };
         let Some(frozen) = self.captures[index].frozen_at(seq) else { return Ok(()) };
+        if frozen.segment.is_freed() {
+            return self.await_chunk(seq, step);
+        }
         self.await_index(&frozen.segment, step)?;
         // An error is left to the read.
         let Some((offset, length)) = self.find_frozen_record(frozen, seq) else { return Ok(()) };
@@ -260,6 +287,9 @@ impl<B: BlockStorage> Store<B> {
     pub(crate) fn message_at(&mut self, moment: Moment, seq: u64) -> Result<Message<'_>, Unreadable> {
         let damaged = || Unreadable { seq, system_error: None };
         let Some(index) = self.sole_holder(moment, seq) else { return self.message(seq)?.ok_or_else(damaged) };
+        if self.captures[index].frozen_at(seq).is_some_and(|frozen| frozen.segment.is_freed()) {
+            return self.tiered_message(seq);
+        }
         let frozen = self.captures[index].frozen_at(seq).ok_or_else(damaged)?;
         let (offset, length) = self.find_frozen_record(frozen, seq).ok_or_else(damaged)?;
         let (block, offset, length) = (frozen.segment.block, u64::from(offset), length as usize);

@@ -6,11 +6,11 @@
 //!
 //! The image of a checkpoint is in its [state file](super::state_file) and [page files](super::page_files):
 //!
-//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][next copy, if any][summaries, if any]`
+//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][next copy, if any][tier, if any][summaries, if any]`
 //!
 //! The summaries hold what is otherwise computed from all indexes, so that a large store opens without reading them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::files::{BlockStorage, FileName, StorageError};
 use super::index_file::{push_u32s, to_u32s};
@@ -72,6 +72,7 @@ impl<B: BlockStorage> Store<B> {
         store.lost.restore(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
         store.erasures.restore(&mut rest, store.checkpoints).ok_or_else(|| corrupt("the state file is truncated"))?;
         store.restore_next_copy(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
+        store.restore_tier(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
         // Indexes that fit in the cache are loaded now, which also links their messages.
         let is_lazy = !options.keeps_indexes && !store.cache.has_room(store.slots_in_files() * SLOT_BYTES);
         if is_lazy && matches!(rest.u8(), Some(SUMMARIES | EXACT_SUMMARIES)) {
@@ -83,8 +84,9 @@ impl<B: BlockStorage> Store<B> {
         store.retire_unreferenced(&files);
         let lengths: BTreeMap<FileName, u64> = files.iter().copied().collect();
         for at in 0..store.segments.len() {
-            let block = store.segments[at].block;
-            let [block, index] = [store.file_of(block), FileName::Index(block)].map(|name| lengths.get(&name).copied());
+            let segment = &store.segments[at];
+            let [block, index] =
+                [store.content_file(segment), FileName::Index(segment.block)].map(|name| lengths.get(&name).copied());
             store.compare_files(at, block, index);
         }
         store.find_stale_records(&files);
@@ -103,6 +105,7 @@ impl<B: BlockStorage> Store<B> {
         self.erasures.save(&mut Writer(image.open()));
         self.save_next_copy(image.open());
         let before = image.open().len();
+        self.save_tier(&mut Writer(image.open()));
         self.save_summaries(&mut Writer(image.open()));
         self.block_list_bytes = entry_bytes + image.open().len() - before;
         image
@@ -110,7 +113,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Reads a block and writes it back. Fails if a record is no longer readable, which then needs repair.
     pub(super) fn rewrite_block(&mut self, block: u64) -> Result<(), StorageError> {
-        let Some(at) = self.position_of(block) else { return self.rewrite_collected(block) };
+        let Some(at) = self.local_position_of(block) else { return self.rewrite_collected(block) };
         let examined = self.examine(at)?;
         if !examined.unreadable.is_empty() || !examined.image.faults.is_empty() {
             return Err(StorageError::Failed(format!("{} lost data after a failed fsync", FileName::Block(block))));
@@ -208,8 +211,12 @@ impl<B: BlockStorage> Store<B> {
     fn retire_unreferenced(&mut self, files: &[(FileName, u64)]) {
         let has_file: BTreeMap<u64, bool> =
             self.segments.iter().map(|segment| (segment.block, segment.has_file())).collect();
+        let freed: BTreeSet<u64> =
+            self.segments.iter().filter(|segment| segment.is_freed()).map(|segment| segment.block).collect();
         for &(name, _) in files {
             let (block, needed) = match name {
+                FileName::Outline(block) => (block, freed.contains(&block)),
+                FileName::Block(block) | FileName::Compressed(block) if freed.contains(&block) => (block, false),
                 FileName::Block(block) if self.compressed.contains(&block) => (block, false),
                 FileName::Block(block) | FileName::Compressed(block) => {
                     (block, has_file.contains_key(&block) || self.is_collected(block))

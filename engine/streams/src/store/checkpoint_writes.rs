@@ -186,7 +186,7 @@ impl<B: BlockStorage> Store<B> {
         }
         self.dirty.dedup();
         let mut dirty = std::mem::take(&mut self.dirty);
-        dirty.retain(|&block| self.is_collected(block) || self.position_of(block).is_some());
+        dirty.retain(|&block| self.is_collected(block) || self.local_position_of(block).is_some());
         self.dirty = dirty;
         self.overwrite_erased(is_background);
         self.dirty.sort_unstable();
@@ -218,10 +218,12 @@ impl<B: BlockStorage> Store<B> {
         self.checkpoints += 1;
         self.obsolete.extend(self.rewrites.superseded.drain(..).map(|name| (name, 0)));
         let files = std::mem::take(&mut self.obsolete).into_iter();
-        let (obsolete, kept) = files.partition(|&(name, since)| {
+        let (obsolete, kept): (Vec<_>, _) = files.partition(|&(name, since)| {
             self.is_unreferenced(name, since) && !self.erasures.holds(name) && !self.rewrites.holds(name)
         });
         self.obsolete = kept;
+        self.deleting =
+            obsolete.iter().map(|&(name, _)| name).filter(|name| matches!(name, FileName::Outline(_))).collect();
         let blocks = std::mem::take(&mut self.dirty);
         self.rewrites.syncing.clone_from(&blocks);
         self.checkpointing_seq = self.totals.last_seq;
@@ -258,6 +260,7 @@ impl<B: BlockStorage> Store<B> {
             .into_iter()
             .for_each(|name| self.report(format!("{name} cannot be read, and is written again")));
         self.rewrites.syncing.clear();
+        self.deleting.clear();
         self.obsolete.extend(writes.obsolete);
         for (block, _) in writes.indexes {
             self.position_of(block).into_iter().for_each(|at| self.segments[at].set_has_file(false));

@@ -19,12 +19,17 @@ pub(super) struct Compaction {
     pub(super) block: u64,
     pub(super) sources: Vec<Source>,
     /// The time of the first message, once it has been read.
-    first_time_ns: Option<i64>,
+    pub(super) first_time_ns: Option<i64>,
+    /// The content of the new block, if its source is freed and the records have come from the [tier](super::tier).
+    pub(super) recalled: Option<Vec<u8>>,
 }
 
 impl Compaction {
     /// Returns the content of the new block, or the number of a block that does not yield its messages.
     pub(super) fn merge(&mut self, files: &impl BlockStorage) -> Result<Vec<u8>, u64> {
+        if let Some(content) = self.recalled.take() {
+            return Ok(content);
+        }
         let (header, mut chain) = record::block_header(self.block);
         let (mut content, mut pages) = (header.to_vec(), ReadCache::default());
         for &Source { block, is_compressed, end, ref records } in &self.sources {
@@ -58,7 +63,7 @@ impl<B: BlockStorage> Store<B> {
         };
         let sources = self.segments.range(run).map(|segment| self.source(segment)).collect::<Option<_>>()?;
         self.next_block += 1;
-        Some(Task::Compact(Compaction { block: self.next_block - 1, sources, first_time_ns: None }))
+        Some(Task::Compact(Compaction { block: self.next_block - 1, sources, first_time_ns: None, recalled: None }))
     }
 
     /// Puts the new block in the place of those sources that still have messages. Returns false if it is of no use.
@@ -70,7 +75,7 @@ impl<B: BlockStorage> Store<B> {
         }
         let Some(start) = self.segments.iter().position(is_source) else { return false };
         let run = start..start + self.segments.range(start..).take_while(|segment| is_source(segment)).count();
-        if !self.segments.range(run.clone()).all(|segment| self.can_compact(segment)) {
+        if !self.segments.range(run.clone()).all(|segment| self.can_replace(segment)) {
             return false;
         }
         let Some(new) = self.index_compacted(compaction, run.clone()) else { return false };
@@ -81,6 +86,10 @@ impl<B: BlockStorage> Store<B> {
     }
 
     pub(super) fn can_compact(&self, segment: &Segment) -> bool {
+        !segment.is_freed() && self.can_replace(segment)
+    }
+
+    pub(super) fn can_replace(&self, segment: &Segment) -> bool {
         self.can_rewrite(segment) && !self.captures.iter().any(|capture| capture.needs(segment))
     }
 

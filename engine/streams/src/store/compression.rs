@@ -142,7 +142,8 @@ impl<B: BlockStorage> Store<B> {
     /// Returns the sealed blocks that are yet to be compressed.
     fn uncompressed(&self) -> impl Iterator<Item = &Segment> {
         let sealed = self.segments.range(..if self.compress { self.sealed_count() } else { 0 });
-        sealed.filter(|segment| segment.end as usize > BLOCK_HEADER_BYTES && !self.compressed.contains(&segment.block))
+        let local = sealed.filter(|segment| !segment.is_freed());
+        local.filter(|segment| segment.end as usize > BLOCK_HEADER_BYTES && !self.compressed.contains(&segment.block))
     }
 
     /// A checkpoint fsyncs the plain file, and must record the block's final length: only a plain file shows the

@@ -243,16 +243,20 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
-    /// Notices missing and truncated files of a segment, from the lengths of its block and its index.
+    /// Notices missing and truncated files of a segment, from the lengths of its block or outline, and its index.
     pub(super) fn compare_files(&mut self, at: usize, block_length: Option<u64>, index_length: Option<u64>) {
         let (block, written) = (self.segments[at].block, self.flushed_end(&self.segments[at]));
         let problem = match block_length {
+            _ if self.segments[at].is_freed() => None,
             None if written > 0 => Some("missing"),
             Some(length) if length < written && !self.compressed.contains(&block) => Some("too short"),
             _ => None,
         };
         if let Some(problem) = problem.filter(|_| self.segments[at].live > 0) {
             self.mark_broken(block, problem);
+        }
+        if self.segments[at].is_freed() && block_length != Some(self.segments[at].outline_bytes.into()) {
+            self.on_outline_damaged(at);
         }
         let segment = &self.segments[at];
         let is_listed = index_length == Some(index_file::file_bytes(segment));
@@ -278,7 +282,7 @@ impl<B: BlockStorage> Store<B> {
     /// Examines one block in which a read has failed, to find all of its damage. Returns false if none is left.
     pub fn examine_next(&mut self) -> bool {
         let Some(block) = self.damage.suspects.pop_first() else { return false };
-        let Some(Ok(Examined { unreadable, .. })) = self.position_of(block).map(|at| self.examine(at)) else {
+        let Some(Ok(Examined { unreadable, .. })) = self.local_position_of(block).map(|at| self.examine(at)) else {
             return true;
         };
         let corrupt: SeqSet = unreadable.iter().filter(|one| one.system_error.is_none()).map(|one| one.seq).collect();
@@ -334,7 +338,7 @@ impl<B: BlockStorage> Store<B> {
     /// Reads again the messages for which the operating system reported an error, until one fails.
     pub fn retry_reads(&mut self) {
         while let Some(seq) = self.damage.faulted.next_from(0) {
-            match self.message(seq) {
+            match self.outline(seq) {
                 Err(Unreadable { system_error: Some(_), .. }) => return,
                 _ => self.damage.faulted.remove(seq),
             }

@@ -53,8 +53,11 @@ impl<B: BlockStorage> Store<B> {
         result
     }
 
-    /// Like `await_message`, for a timer.
+    /// Like `await_message`, for a timer. It also waits for the tier, unless that has failed.
     pub(crate) fn await_message_aside(&mut self, seq: u64) -> Result<(), Unfinished> {
+        if !self.is_fetched(seq) && !self.has_failed_fetch(seq) {
+            return Err(Unfinished);
+        }
         self.run_aside(|store, step| store.await_message(seq, step))
     }
 
@@ -104,12 +107,15 @@ impl<B: BlockStorage> Store<B> {
         located.flatten().map_or(Ok(()), |(at, _)| self.await_index(&self.segments[at], step))
     }
 
-    /// Fails while a message is being loaded.
+    /// Fails while a message is being loaded from the disk. Of a freed message, that is only the outline.
     #[inline]
     pub(crate) fn await_message(&mut self, seq: u64, step: Step) -> Result<(), Unfinished> {
         let located = (!self.options.in_memory && step != Step::UNLIMITED).then(|| self.locate_live(seq));
         let Some((at, slot)) = located.flatten() else { return Ok(()) };
         let segment = &self.segments[at];
+        if segment.is_freed() {
+            return self.await_outline(segment, seq);
+        }
         let Some((offset, length)) = self.await_extent(segment, slot, step)? else { return Ok(()) };
         if self.tail.get(segment.block, offset.into(), length as usize).is_some() {
             return Ok(());

@@ -118,6 +118,7 @@ impl<B: BlockStorage> Store<B> {
         for (block, range) in std::mem::take(&mut self.stale_records) {
             self.erasures.add(block, range, self.checkpoints);
         }
+        self.erase_in_tier(seq);
         if self.options.in_memory {
             self.freeze_for_removal(at, seq);
             self.overwrite_erased(false);
@@ -139,7 +140,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns the uncompressed size of a block if a rewrite can erase in it.
     fn size_to_rewrite(&self, block: u64) -> Option<u32> {
-        let at = self.compressed.contains(&block).then(|| self.position_of(block))??;
+        let at = self.compressed.contains(&block).then(|| self.local_position_of(block))??;
         // Only a checkpoint deletes the plain file together with the erasure.
         let mut unused = self.obsolete.iter().map(|(name, _)| name).chain(&self.rewrites.superseded);
         let has_plain_file = unused.any(|name| *name == FileName::Block(block));
@@ -208,7 +209,7 @@ impl<B: BlockStorage> Store<B> {
         if self.tail.block == block {
             ranges.clone().for_each(|range| self.tail.erase(range));
         }
-        let at = self.position_of(block);
+        let at = self.local_position_of(block);
         if self.compressed.contains(&block) {
             let Some(at) = at else { return Ok(()) };
             let erasure = CompressedErasure { block, end: self.segments[at].end, ranges: ranges.collect() };

@@ -13,6 +13,7 @@ use super::damage::BlockImage;
 use super::erasure::Erasures;
 use super::files::{BlockStorage, FileName, LoadPriority, StorageError};
 use super::state_file::CHECKSUM_BYTES;
+use super::tier::Outline;
 use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
@@ -93,7 +94,11 @@ impl<B: BlockStorage> Store<B> {
         // Files are sent in reverse order. The state file goes last, so an incomplete import cannot be opened.
         let mut files = vec![(FileName::State((self.checkpoints % 2) as u8), length as u64)];
         for segment in &self.segments {
-            files.push((FileName::Block(segment.block), u64::from(segment.end)));
+            if segment.is_freed() {
+                files.push((FileName::Outline(segment.block), segment.outline_bytes.into()));
+            } else {
+                files.push((FileName::Block(segment.block), segment.end.into()));
+            }
             if segment.has_file() {
                 files.push((FileName::Index(segment.block), index_file::file_bytes(segment)));
             }
@@ -122,7 +127,9 @@ impl<B: BlockStorage> Store<B> {
         while export.unloaded > export.files.len().saturating_sub(3) {
             let is_loaded = match export.files.get(export.unloaded - 1) {
                 Some(&(FileName::Block(block), end)) => self.prefetch_block((block, end), 0..end, LoadPriority::Low),
-                Some(&(name @ FileName::Index(_), end)) => self.blocks.prefetch(name, 0..end, LoadPriority::Low),
+                Some(&(name @ (FileName::Index(_) | FileName::Outline(_)), end)) => {
+                    self.blocks.prefetch(name, 0..end, LoadPriority::Low)
+                }
                 _ => true,
             };
             if !is_loaded {
@@ -145,6 +152,7 @@ impl<B: BlockStorage> Store<B> {
             match (name, export.offset) {
                 (FileName::Block(block), 0) => self.verify_block(block, &export.corrupt)?,
                 (FileName::Index(block), 0) => self.verify_index(block, length)?,
+                (FileName::Outline(block), 0) => self.verify_exported_outline(block, length)?,
                 _ => {}
             }
             let size = (length - export.offset).min(bytes_max.max(1) as u64) as usize;
@@ -152,6 +160,7 @@ impl<B: BlockStorage> Store<B> {
                 FileName::Block(number) | FileName::Compressed(number) => (0, number),
                 FileName::Index(number) => (1, number),
                 FileName::State(number) => (2, u64::from(number)),
+                FileName::Outline(number) => (3, number),
                 FileName::Pages { .. } => {
                     return Err(StorageError::Failed(format!("{name} is not part of a snapshot")))
                 }
@@ -185,12 +194,21 @@ impl<B: BlockStorage> Store<B> {
     }
 
     fn verify_block(&mut self, block: u64, known: &SeqSet) -> Result<(), StorageError> {
-        let Some(at) = self.position_of(block) else { return Ok(()) };
+        let Some(at) = self.local_position_of(block) else { return Ok(()) };
         let Some(found) = self.examine(at)?.unreadable.into_iter().find(|one| !known.contains(one.seq)) else {
             return Ok(());
         };
         self.damage.suspects.insert(block);
         Err(StorageError::Failed(found.to_string()))
+    }
+
+    fn verify_exported_outline(&mut self, block: u64, length: u64) -> Result<(), StorageError> {
+        let Err(error) = Outline::read(&self.blocks, block, length) else { return Ok(()) };
+        if let Some(at) = self.position_of(block) {
+            // This starts the repair.
+            let _verified = self.verify_outline(at);
+        }
+        Err(StorageError::Failed(format!("{} cannot be read: {error}", FileName::Outline(block))))
     }
 
     /// A damaged index is written again by the next checkpoint. Until then, exports send it in the state file.
@@ -220,6 +238,7 @@ pub fn import<B: BlockStorage>(blocks: &mut B, chunk: &[u8]) -> Result<bool, Sto
         0 => FileName::Block(number),
         1 => FileName::Index(number),
         2 => FileName::State(number as u8),
+        3 => FileName::Outline(number),
         _ => return Ok(false),
     };
     blocks.write(name, offset, rest.0)?;

@@ -16,6 +16,8 @@ pub enum FileName {
     Compressed(u64),
     /// The message index of a full block.
     Index(u64),
+    /// What stays of a block whose messages are in a tier.
+    Outline(u64),
     /// A checkpoint. Two state files are written alternately.
     State(u8),
     /// Pages that the checkpoints in one state file have in common. Never changed once it is written.
@@ -33,6 +35,7 @@ impl fmt::Display for FileName {
             Self::Block(number) => write!(f, "{number}.blk"),
             Self::Compressed(number) => write!(f, "{number}.s2"),
             Self::Index(number) => write!(f, "{number}.idx"),
+            Self::Outline(number) => write!(f, "{number}.out"),
             Self::State(number) => write!(f, "state.{number}"),
             Self::Pages { slot, number } => write!(f, "{slot}-{number}.pages"),
         }
@@ -50,6 +53,9 @@ impl FileName {
         }
         if let Some(number) = text.strip_suffix(".idx") {
             return number.parse().ok().map(Self::Index);
+        }
+        if let Some(number) = text.strip_suffix(".out") {
+            return number.parse().ok().map(Self::Outline);
         }
         if let Some((slot, number)) = text.strip_suffix(".pages").and_then(|stem| stem.split_once('-')) {
             return Some(Self::Pages { slot: slot.parse().ok()?, number: number.parse().ok()? });
@@ -83,12 +89,12 @@ impl fmt::Display for StorageError {
 
 impl std::error::Error for StorageError {}
 
-/// A message exists but cannot be read now. The store has noted it for repair.
+/// A message exists but cannot be read now. The store has noted it for repair, or to be fetched from its tier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unreadable {
     /// The message's sequence.
     pub seq: u64,
-    /// The operating system's error, after which the message may be intact. `None` if the record is damaged.
+    /// The error of the operating system or of the tier, after which the message may be intact. `None` if the record is damaged.
     pub system_error: Option<String>,
 }
 
@@ -307,6 +313,7 @@ mod tests {
             FileName::Block(u64::MAX),
             FileName::Compressed(3),
             FileName::Index(7),
+            FileName::Outline(8),
             FileName::State(1),
             FileName::Pages { slot: 1, number: 12 },
         ] {

@@ -10,6 +10,7 @@ use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, BLOCK_HEADER_BYTES};
 use super::segment::{Columns, Segment};
 use super::subject_names::NONE;
+use super::tier::Outline;
 use super::Store;
 
 /// Returns the size of a segment's index file.
@@ -73,9 +74,12 @@ pub(super) struct Rebuilt {
 }
 
 impl<B: BlockStorage> Store<B> {
-    /// Scans the block of an evicted index. Fails only for an error of the operating system.
+    /// Scans the block of an evicted index. Fails only for an error of the operating system, or for a damaged outline.
     pub(super) fn rebuild_index(&self, segment: &Segment) -> Result<Rebuilt, StorageError> {
         let (block, slots) = (segment.block, segment.slots());
+        if segment.is_freed() {
+            return Ok(Outline::read(&self.blocks, block, segment.outline_bytes.into())?.rebuild_index(segment));
+        }
         let file = (block, self.compressed.contains(&block));
         let bytes = BlockImage::read_without_faults(&self.blocks, file, 0..segment.end as usize)?;
         let (mut subjects, mut offsets, mut lengths) = (vec![NONE; slots], vec![0; slots], Vec::new());

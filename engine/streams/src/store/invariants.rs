@@ -91,10 +91,15 @@ impl<B: BlockStorage> Store<B> {
         let blocks: BTreeSet<u64> = self.segments.iter().map(|segment| segment.block).collect();
         require(blocks.len() == self.segments.len(), "each block has one index")?;
         require(blocks.last().is_none_or(|&last| last < self.next_block), "block numbers are not reused")?;
+        let freed = self.segments.iter().filter(|segment| segment.is_freed());
+        let freed_bytes: u64 = freed.clone().map(|segment| segment.live_bytes).sum();
+        require(freed_bytes == self.tiered_bytes(), "the tiered bytes are those of the freed blocks")?;
+        let freed: BTreeSet<u64> = freed.map(|segment| segment.block).collect();
         let is_needed = |name: FileName| match name {
             FileName::Block(block) | FileName::Compressed(block) => {
-                blocks.contains(&block) && name == self.file_of(block)
+                blocks.contains(&block) && !freed.contains(&block) && name == self.file_of(block)
             }
+            FileName::Outline(block) => freed.contains(&block),
             FileName::Index(block) => self.segments.iter().any(|segment| segment.block == block && segment.has_file()),
             FileName::State(_) | FileName::Pages { .. } => true,
         };

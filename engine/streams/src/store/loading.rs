@@ -155,6 +155,9 @@ impl<B: BlockStorage> Store<B> {
         if !segment.is_evicted() || self.load_file(segment) {
             return Ok(false);
         }
+        // Without its outline, a freed block is rebuilt like one that is missing. Any other error recurs below.
+        let _verified = self.verify_outline(at);
+        let segment = &self.segments[at];
         let Rebuilt { mut columns, unknown, before_gaps } = self.rebuild_index(segment).map_err(|error| {
             self.mark_unavailable(segment, error.to_string());
             self.unavailability(segment)
@@ -221,6 +224,7 @@ impl<B: BlockStorage> Store<B> {
         if !self.options.in_memory {
             self.totals.bytes = self.segments.iter().map(|segment| segment.live_bytes).sum();
         }
+        self.count_freed();
     }
 
     pub(super) fn allow_eviction(&self, segment: &Segment) {

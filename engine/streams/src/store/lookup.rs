@@ -44,7 +44,10 @@ impl<B: BlockStorage> Store<B> {
 
     /// When a message was published.
     pub fn time_of(&mut self, seq: u64) -> Result<Option<i64>, Unreadable> {
-        Ok(self.message(seq)?.map(|message| message.time_ns))
+        if let Some(time_ns) = self.known_time_of(seq) {
+            return Ok(Some(time_ns));
+        }
+        Ok(self.outline(seq)?.map(|message| message.time_ns))
     }
 
     /// When the first message was published, or `i64::MIN` without one. While that message is unreadable, this is when

@@ -58,6 +58,7 @@ mod sweep;
 mod tail;
 #[cfg(test)]
 pub(crate) mod tests;
+mod tier;
 mod work;
 
 use std::cell::Cell;
@@ -90,6 +91,10 @@ pub use seq_set::SeqSet;
 pub use state_file::{has_valid_checksum, PageFile, StateHeader};
 pub use subject_names::SubjectId;
 pub use subjects::Subject;
+pub use tier::{
+    object_checksum, Chunk, ChunkCipher, ChunkPlace, Fetch, FetchError, Layout, ObjectDraft, ObjectId, ObjectKey,
+};
+pub(crate) use tier::{AddedObject, Catalog, RecallNeed, TierRecord, CHUNK_BYTES};
 pub(crate) use work::{Halt, MESSAGE_WORK};
 pub use work::{Step, Unfinished, STEP_WORK};
 
@@ -105,6 +110,7 @@ use rewrite::Rewrites;
 use segment::{Segment, SLOTS_MAX};
 use subjects::Subjects;
 use tail::Tail;
+use tier::Tier;
 use work::{Work, APPEND_WORK, NEW_SUBJECT_WORK};
 
 /// The largest sequence that a restore accepts.
@@ -187,6 +193,7 @@ pub struct Store<B: BlockStorage> {
     has_active_block: bool,
     planned: VecDeque<PlannedBlock>,
     next_copy: Option<Box<NextCopy>>,
+    tier: Option<Box<Tier>>,
     /// Buffers of sealed blocks whose write failed.
     unwritten_tails: Vec<Tail>,
     pages: ReadCache,
@@ -204,6 +211,8 @@ pub struct Store<B: BlockStorage> {
     rewrites: Rewrites,
     /// Files awaiting deletion, with the checkpoint count at which they became obsolete.
     obsolete: Vec<(FileName, u64)>,
+    /// The outlines among them that the checkpoint in progress deletes.
+    deleting: Vec<FileName>,
     /// The last checkpoint has failed to delete one of them, which is reported.
     has_removal_error: bool,
     /// Blocks written since their last fsync. `sync_failed` lists those whose fsync failed.
@@ -258,6 +267,7 @@ impl<B: BlockStorage> Store<B> {
             has_active_block: false,
             planned: VecDeque::new(),
             next_copy: None,
+            tier: None,
             unwritten_tails: Vec::new(),
             pages: ReadCache::default(),
             encoded_indexes: BTreeMap::new(),
@@ -269,6 +279,7 @@ impl<B: BlockStorage> Store<B> {
             sweep: None,
             rewrites: Rewrites::default(),
             obsolete: Vec::new(),
+            deleting: Vec::new(),
             has_removal_error: false,
             dirty: Vec::new(),
             sync_failed: Vec::new(),
@@ -346,7 +357,10 @@ impl<B: BlockStorage> Store<B> {
     /// is never replayed.
     fn is_unreferenced(&self, file: FileName, since: u64) -> bool {
         let is_exported = match file {
-            FileName::Block(block) | FileName::Compressed(block) | FileName::Index(block) => {
+            FileName::Block(block)
+            | FileName::Compressed(block)
+            | FileName::Index(block)
+            | FileName::Outline(block) => {
                 self.exports.iter().any(|blocks| blocks.contains(&block))
                     || self.captures.iter().any(|capture| capture.has_frozen(block))
             }
@@ -615,7 +629,11 @@ impl<B: BlockStorage> Store<B> {
         if self.is_unreferenced(name, self.checkpoints) && self.blocks.remove(name).is_ok() {
             return;
         }
-        self.obsolete.push((self.file_of(segment.block), self.checkpoints));
+        if segment.is_freed() {
+            self.retire_freed(segment);
+        } else {
+            self.obsolete.push((self.file_of(segment.block), self.checkpoints));
+        }
         if segment.has_file() {
             self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
@@ -645,6 +663,7 @@ impl<B: BlockStorage> Store<B> {
             self.end_capture(id, CaptureEnd::Gone);
         }
         self.clear();
+        self.start_tier_over();
         self.totals = Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() };
         (self.examined_until, self.checkpointed_seq) = (0, 0);
         self.checkpointing_seq = 0;

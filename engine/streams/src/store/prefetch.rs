@@ -37,6 +37,7 @@ impl ReadWindow {
 impl<B: BlockStorage> Store<B> {
     /// Returns whether [`Store::message`] can read `seq` from memory. If not, the message is being loaded, and the
     /// reader should ask again soon. This is a hint: a read always works, at worst by waiting for the disk.
+    /// Only a freed message is unreadable until it has been fetched.
     #[inline]
     pub fn prefetch(&mut self, seq: u64, window: &mut ReadWindow) -> bool {
         window.loaded.contains(&seq) || self.move_window(seq, window)
@@ -57,7 +58,8 @@ impl<B: BlockStorage> Store<B> {
 
     /// Starts loading about `bytes` of messages from `seq` on, as far as they are in one block.
     pub(crate) fn load_from(&mut self, seq: u64, bytes: u32) {
-        if let Some(seq) = self.next_from(seq) {
+        // The cache of chunks reads ahead on its own.
+        if let Some(seq) = self.next_from(seq).filter(|&seq| !self.is_freed(seq)) {
             self.load(seq, bytes);
         }
     }
@@ -66,6 +68,10 @@ impl<B: BlockStorage> Store<B> {
     fn load(&mut self, seq: u64, bytes: u32) -> Option<u64> {
         let located = self.locate(seq).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)));
         let Some((segment, slot)) = located else { return Some(seq + 1) };
+        if segment.is_freed() {
+            let end_seq = segment.end_seq();
+            return self.fetch_from(seq).map(|fetched_until| fetched_until.min(end_seq));
+        }
         let index_range = 0..index_file::file_bytes(segment);
         if segment.is_evicted() && !self.blocks.prefetch(FileName::Index(segment.block), index_range, LoadPriority::Low)
         {

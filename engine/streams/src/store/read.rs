@@ -87,7 +87,10 @@ impl<B: BlockStorage> Store<B> {
     }
 
     #[inline]
-    fn read_slot(&mut self, at: usize, slot: usize, seq: u64) -> Result<Message<'_>, Unreadable> {
+    pub(super) fn read_slot(&mut self, at: usize, slot: usize, seq: u64) -> Result<Message<'_>, Unreadable> {
+        if self.segments[at].is_freed() {
+            return self.read_freed_slot(at, slot, seq);
+        }
         let (offset, length) = self.find_record(at, slot, seq)?;
         let segment = &self.segments[at];
         let block = segment.block;
@@ -118,7 +121,16 @@ impl<B: BlockStorage> Store<B> {
         Err(unreadable)
     }
 
-    /// Reads a message that the next step of an entry needs, and keeps it for [`Store::pinned`].
+    fn read_freed_slot(&mut self, at: usize, slot: usize, seq: u64) -> Result<Message<'_>, Unreadable> {
+        // After a miss, a lookup may have returned a message that does not match.
+        if self.loading.unavailable.get_mut().contains_key(&self.segments[at].block) {
+            self.find_record(at, slot, seq)?;
+        }
+        self.tiered_message(seq)
+    }
+
+    /// Reads the [outline](Store::outline) of a message that the next step of an entry needs, and keeps it for
+    /// [`Store::pinned`].
     ///
     /// Every replica must apply an entry alike, so a step is not begun until what it reads is in memory.
     pub(crate) fn pin(&mut self, seq: u64, step: Step) -> Result<(), Halt> {
@@ -126,7 +138,7 @@ impl<B: BlockStorage> Store<B> {
             return Ok(());
         }
         self.await_message(seq, step)?;
-        if let Some(record) = self.message(seq)?.map(record::encode) {
+        if let Some(record) = self.outline(seq)?.map(record::encode) {
             self.pins.insert(seq, record);
         }
         Ok(())
@@ -170,11 +182,11 @@ impl<B: BlockStorage> Store<B> {
         !std::mem::take(&mut self.has_missed_read)
     }
 
-    /// Like `message`, for a reader that applies an entry and can stop here. A message that is given up reads as absent.
+    /// Like `outline`, for a reader that applies an entry and can stop here. A message that is given up reads as absent.
     pub(crate) fn message_for_entry(&mut self, seq: u64) -> Result<Option<Message<'_>>, Unreadable> {
         match self.damage.is_given_up(seq) {
             true => Ok(None),
-            false => self.message(seq),
+            false => self.outline(seq),
         }
     }
 }

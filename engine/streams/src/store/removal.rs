@@ -44,7 +44,11 @@ impl<B: BlockStorage> Store<B> {
         let (at, slot) = self.locate_live(seq)?;
         let (id, next) =
             self.index(&self.segments[at]).map(|index| (index.subject(slot), index.next_in_subject(slot)))?;
-        self.totals.bytes = self.totals.bytes.saturating_sub(self.accounted_size(at, slot));
+        let bytes = self.accounted_size(at, slot);
+        self.totals.bytes = self.totals.bytes.saturating_sub(bytes);
+        if self.segments[at].is_freed() {
+            self.on_freed_message_removed(bytes);
+        }
         self.totals.messages -= 1;
         self.freeze_for_removal(at, seq);
         self.segments[at].remove(slot);
@@ -123,7 +127,7 @@ impl<B: BlockStorage> Store<B> {
             let Some(seq) = next else { return Ok(true) };
             let newest = segment.newest;
             self.await_message(seq, step)?;
-            let Ok(Some(message)) = self.message(seq) else {
+            let Ok(Some(message)) = self.outline(seq) else {
                 self.examined_until = self.segments[0].end_seq();
                 return Ok(false);
             };

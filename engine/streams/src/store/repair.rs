@@ -106,7 +106,7 @@ impl<B: BlockStorage> Store<B> {
     pub fn accept_copy(&mut self, message: Message<'_>) -> Result<(), CopyMismatch> {
         let seq = message.seq;
         let is_wanted = self.damage.corrupt.contains(seq) || self.damage.faulted.contains(seq);
-        let Some((at, slot)) = self.locate(seq).filter(|_| is_wanted) else { return Ok(()) };
+        let Some((at, slot)) = self.locate(seq).filter(|_| is_wanted && !self.is_freed(seq)) else { return Ok(()) };
         // Only the index tells whether the copy is this replica's message.
         let Ok((_, length)) = self.try_index(&self.segments[at]).map(|index| index.extent(slot)) else { return Ok(()) };
         let record = record::encode(message);
@@ -210,14 +210,14 @@ impl<B: BlockStorage> Store<B> {
         !self.copies.is_empty() && self.damage.waiting.values().any(|waiting| waiting.since + 2 > self.checkpoints)
     }
 
-    /// Returns whether a secure delete or a repair waits until no checkpoint has some removed messages.
+    /// Returns whether a secure delete, a repair or a recall from the tier waits for both checkpoints to be replaced.
     pub fn awaits_checkpoints(&self) -> bool {
-        self.is_erasing() || self.repair_awaits_checkpoints()
+        self.is_erasing() || self.repair_awaits_checkpoints() || self.recall_awaits_checkpoints()
     }
 
     /// Examines a block, and closes it if it is active and needs repair. Returns `None` if the store no longer has it.
     fn examine_for_repair(&mut self, block: u64) -> Result<Option<Examined>, StorageError> {
-        let Some(at) = self.position_of(block) else { return Ok(None) };
+        let Some(at) = self.local_position_of(block) else { return Ok(None) };
         let examined = self.examine(at)?;
         let is_active = self.has_active_block && self.tail.block == block;
         let is_buffered = is_active || self.unwritten_tails.iter().any(|tail| tail.block == block);

@@ -1,8 +1,8 @@
 //! Rewrites sealed blocks in three steps, so that the slow one can run on another thread.
 //!
-//! The store describes one [compaction](super::compact), [compression](super::compression) or [erasure](super::erasure)
-//! in a [`Rewrite`], the storage performs it, and the store takes the new file into use. Meanwhile the store appends,
-//! removes and writes checkpoints, but overwrites nothing in the blocks that are read.
+//! The store describes one [compaction](super::compact), [compression](super::compression), [erasure](super::erasure) or
+//! [outline](super::tier) in a [`Rewrite`], the storage performs it, and the store takes the new file into use. Meanwhile the
+//! store appends, removes and writes checkpoints, but overwrites nothing in the blocks that are read.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,7 @@ use super::compact::Compaction;
 use super::erasure::CompressedErasure;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::segment::Segment;
+use super::tier::Outlining;
 use super::{compression, SeqSet, Store};
 
 /// A block that a rewrite reads.
@@ -28,6 +29,7 @@ pub(super) enum Task {
     Compress(Source),
     /// Replaces a file that is in use. Readers find the same messages in the old and in the new one.
     Erase(CompressedErasure),
+    Free(Outlining),
 }
 
 impl Task {
@@ -35,12 +37,14 @@ impl Task {
         match self {
             Self::Compact(compaction) => compaction.sources.iter().map(|source| source.block).collect(),
             Self::Compress(Source { block, .. }) | Self::Erase(CompressedErasure { block, .. }) => vec![*block],
+            Self::Free(outlining) => vec![outlining.source.block],
         }
     }
 
     fn output(&self) -> FileName {
         match self {
             Self::Compact(compaction) => FileName::Block(compaction.block),
+            Self::Free(outlining) => FileName::Outline(outlining.source.block),
             Self::Compress(Source { block, .. }) | Self::Erase(CompressedErasure { block, .. }) => {
                 FileName::Compressed(*block)
             }
@@ -84,6 +88,7 @@ impl Rewrite {
             Task::Compact(compaction) => compaction.merge(files),
             Task::Compress(source) => compression::compress_source(files, source),
             Task::Erase(erasure) => compression::erase(files, erasure).map_err(|_| erasure.block),
+            Task::Free(outlining) => outlining.encode(files),
         };
         self.result = content.map_err(Failure::Read).and_then(|content| {
             files.replace(task.output(), &content).map_err(|error| {
@@ -133,9 +138,12 @@ impl<B: BlockStorage> Store<B> {
             return false;
         }
         let task = match self.write_error.is_none() && self.loading.miscounted.is_none() {
-            true => {
-                self.plan_erasure().or_else(|| self.plan_compaction(spares_oldest)).or_else(|| self.plan_compression())
-            }
+            true => self
+                .plan_erasure()
+                .or_else(|| self.plan_freeing())
+                .or_else(|| self.plan_recall())
+                .or_else(|| self.plan_compaction(spares_oldest))
+                .or_else(|| self.plan_compression()),
             false => None,
         };
         if task.is_none() && self.rewrites.superseded.is_empty() {
@@ -169,6 +177,7 @@ impl<B: BlockStorage> Store<B> {
                 let is_used = match &task {
                     Task::Compact(compaction) => self.adopt_compacted(compaction),
                     Task::Compress(source) => self.adopt_compressed(source.block),
+                    Task::Free(outlining) => self.adopt_outline(outlining),
                     Task::Erase(erasure) => {
                         self.adopt_erased(erasure);
                         true
@@ -176,6 +185,9 @@ impl<B: BlockStorage> Store<B> {
                 };
                 if !is_used {
                     self.rewrites.superseded.push(task.output());
+                }
+                // What keeps a block from being freed also keeps that from being planned again.
+                if !is_used && !matches!(task, Task::Free(_)) {
                     self.rewrites.skipped.extend(task.sources());
                 }
             }

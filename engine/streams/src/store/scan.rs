@@ -41,6 +41,8 @@ impl<B: BlockStorage> Store<B> {
         if scan.next == 0 {
             self.check_write_buffer(step)?;
         }
+        // Replicas have freed different blocks, and an object has its own checksums.
+        scan.next = scan.next.max(self.uploaded_seq() + u64::from(self.uploaded_seq() > 0));
         self.drop_caches();
         let (bytes_before, scanned) = (scan.bytes, self.scan_messages(scan, step, visit));
         self.drop_caches();

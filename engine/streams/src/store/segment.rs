@@ -90,6 +90,8 @@ pub(super) struct Segment {
     pub(super) head: u32,
     /// Block size in bytes.
     pub(super) end: u32,
+    /// The size of its outline if the block is [freed](super::tier), and otherwise 0.
+    pub(super) outline_bytes: u32,
     /// Every index that can be evicted has one.
     pub(super) summary: Option<SubjectSummary>,
     slots: u32,
@@ -111,6 +113,7 @@ impl Segment {
             live_bytes: 0,
             head: 0,
             end: BLOCK_HEADER_BYTES as u32,
+            outline_bytes: 0,
             summary: None,
             slots: 0,
             has_file: false.into(),
@@ -159,6 +162,12 @@ impl Segment {
         let totals = self.index().map(|index| index.live_slots().map(|slot| index.extent(slot).1).fold((0, 0), add));
         (self.live, self.live_bytes) = totals.unwrap_or((self.live, self.live_bytes));
         self.head = self.next_live(0) as u32;
+    }
+
+    /// Returns whether its records are only in the tier.
+    #[inline]
+    pub(super) fn is_freed(&self) -> bool {
+        self.outline_bytes > 0
     }
 
     /// The sequence after the last slot.
@@ -446,6 +455,7 @@ impl Segment {
         }
         drop(index);
         (compacted.end, compacted.newest) = (self.end, self.newest);
+        compacted.outline_bytes = self.outline_bytes;
         std::mem::replace(self, compacted).has_file()
     }
 

@@ -89,7 +89,9 @@ impl<B: BlockStorage> Stream<B> {
         }
         let (request, step) = (serde_json::from_slice(body).ok()?, self.begin_read());
         let readable = self.sourcing.store_with_gaps(&mut self.contents);
-        let found = MessageSearch::default().answer(readable, &request, step).ok()?.ok()?;
+        let found = MessageSearch::default().answer(readable, &request, step);
+        self.store_mut().take_awaited_seq();
+        let found = found.ok()?.ok()?;
         let mut fields = Fields(out);
         fields.raw(r#"{"type":"io.nats.jetstream.api.v1.stream_msg_get_response","message":"#);
         fields.string(r#"{"subject":"#, found.subject.as_bytes()).number(r#","seq":"#, found.seq);

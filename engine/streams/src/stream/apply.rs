@@ -174,7 +174,10 @@ impl<B: BlockStorage> Stream<B> {
         if cursor.command.is_none() {
             contents.store_mut().unpin();
         }
-        if !matches!(kind, RecordKind::Time | RecordKind::Command | RecordKind::Clock | RecordKind::History) {
+        if !matches!(
+            kind,
+            RecordKind::Time | RecordKind::Command | RecordKind::Clock | RecordKind::History | RecordKind::Tier
+        ) {
             contents.forget_checked();
         }
         match kind {
@@ -221,6 +224,7 @@ impl<B: BlockStorage> Stream<B> {
                 }
                 progress?
             }
+            RecordKind::Tier => self.apply_tier_record(body),
             RecordKind::DeadLetter => {
                 given_up_seq(body).map_or(Ok(()), |seq| contents.store_mut().pin(seq, step))?;
                 self.dead_letters.apply(Reader(body), ingest, contents, ctx)
@@ -312,6 +316,8 @@ impl<B: BlockStorage> Stream<B> {
                 RecordKind::Time | RecordKind::Publisher | RecordKind::Clock | RecordKind::History => {}
                 // The copy's consumer asks again.
                 RecordKind::Confirmed => {}
+                // The leader proposes it again.
+                RecordKind::Tier => {}
             }
         }
         if out.propose.len() > REFUSED_BYTES_MAX {

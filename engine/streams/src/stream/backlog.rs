@@ -101,6 +101,11 @@ impl<B: BlockStorage> Stream<B> {
         !self.backlog.entries.is_empty() && !self.backlog.is_stalled()
     }
 
+    /// Returns whether no entry is partly applied.
+    pub(super) fn is_between_entries(&self) -> bool {
+        self.backlog.cursor.is_none() && self.stall().is_none()
+    }
+
     /// Continues the long reads, and then applies the entries of a busy stream, until the step ends.
     #[inline]
     pub fn continue_applying(&mut self, step: Step, out: &mut Effects) {

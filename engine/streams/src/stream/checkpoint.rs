@@ -8,7 +8,7 @@ use super::log_progress::LogProgress;
 use super::Stream;
 use crate::api::{Retention, StreamConfig, StreamSetup};
 use crate::dead_letters::DeadLetters;
-use crate::encoding::binary::{push_string, Reader};
+use crate::encoding::binary::{push_string, Reader, Writer};
 use crate::encoding::pieces::Pieces;
 use crate::formats::{Format, Rule};
 use crate::publish::{Ingest, Publisher};
@@ -107,6 +107,7 @@ impl<B: BlockStorage> Stream<B> {
             captured_consumers: Default::default(),
             replay: Default::default(),
             numbering: Default::default(),
+            tiering: Default::default(),
             was_converted: false,
             must_expire: false,
             running_purge: None,
@@ -294,6 +295,7 @@ impl<B: BlockStorage> Stream<B> {
                     copy.save_replicated(out);
                 }
             }),
+            part("objects", &|out| store.save_catalog(&mut Writer(out))),
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
             StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),

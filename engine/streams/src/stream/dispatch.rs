@@ -74,6 +74,7 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.env.set_leader(is_leader);
         self.leader.reset();
+        self.tiering.on_role_changed();
         self.resume_publishing(now_ns, out);
         self.dead_letters.outbox_mut().reset_attempts();
         self.sourcing.detach_all();

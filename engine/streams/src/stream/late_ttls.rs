@@ -90,12 +90,12 @@ impl LateTtls {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let seq = contents.store().next_from(next).filter(|&seq| seq <= last)?;
-            if !contents.store_mut().prefetch(seq, &mut self.window) {
+            if !contents.store().is_freed(seq) && !contents.store_mut().prefetch(seq, &mut self.window) {
                 return Some(seq);
             }
             bytes += contents.store().size_of(seq).unwrap_or(STEP_BYTES);
             // An unreadable message is read again after its repair.
-            let Ok(message) = contents.store_mut().message(seq) else { return Some(seq) };
+            let Ok(message) = contents.store_mut().outline(seq) else { return Some(seq) };
             let ttl = message.as_ref().and_then(|message| parse_ttl(PublishHeaders::parse(message.headers).ttl?));
             if let (Some(time_ns), Some(Ttl::After(ttl_ns))) = (message.map(|message| message.time_ns), ttl) {
                 let deadline_ns = contents.expiry().corrections.age_start_ns(time_ns).saturating_add(ttl_ns);

@@ -12,6 +12,7 @@
 //! - After [`Stream::apply_within`], call [`Stream::continue_applying`] and hold back reads while [`Stream::is_busy`].
 //! - Also call it while [`Stream::is_reading`], and collect [`Stream::take_answer`].
 //! - Call [`Stream::on_loaded`] when a background load ends.
+//! - Call [`Stream::step_tier`] while [`Stream::has_tier_news`] holds, and when its last result says so.
 //! - Pass each entry to [`Stream::record_outcome`], [`Stream::record_clock`] and [`Stream::record_epoch`] before proposing it.
 //! - Call [`Stream::begin_replay`] after opening.
 //! - Pass a monotonic time as `now_ns`, stamp entries with the wall clock, and relate the two with [`Stream::set_clock`].
@@ -44,6 +45,7 @@ mod leader;
 mod log_progress;
 mod loss;
 mod numbering;
+mod parked_reads;
 mod publishing;
 mod queries;
 mod reads;
@@ -51,6 +53,7 @@ mod replay;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod tracing;
 mod waiting;
 
@@ -99,6 +102,7 @@ pub struct Stream<B: BlockStorage> {
     captured_consumers: captures::CapturedConsumers,
     replay: replay::Replay,
     numbering: numbering::Numbering,
+    tiering: tiering::Tiering,
     /// An entry has raised the format of earlier ones since the last `take_converted`.
     was_converted: bool,
     /// Expiry has not ended yet, and must do so before the next record is applied.
@@ -222,9 +226,9 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().write_error()
     }
 
-    /// Returns the total message size as reported by the API, and that of a mirror's next copy.
+    /// Returns the size that the API reports for the messages that are not only in a tier, and that of a mirror's next copy.
     pub fn bytes(&self) -> u64 {
-        self.store().totals().bytes + self.store().next_copy_bytes()
+        self.store().totals().bytes.saturating_sub(self.store().tiered_bytes()) + self.store().next_copy_bytes()
     }
 
     /// Estimates the memory that a stream takes. A file stream's indexes belong to the node's cache, and do not count.
@@ -261,5 +265,6 @@ impl<B: BlockStorage> Stream<B> {
         self.sourcing.configure(config);
         self.contents.store_mut().keep_indexes(checkpoint::keeps_indexes(config));
         self.sourcing.update_withholding(&mut self.contents);
+        self.configure_tier();
     }
 }

@@ -185,6 +185,12 @@ impl<B: BlockStorage> Stream<B> {
         Ok(push_entries(self.contents.store_mut(), moment, seqs, bytes, step, out)?)
     }
 
+    /// Returns why the last [`Stream::archive_step`] has stopped, if it waits for the tier.
+    pub fn take_unfetched(&mut self) -> Option<Unreadable> {
+        let seq = self.store_mut().take_awaited_seq()?;
+        Some(self.store().describe_unfetched(seq))
+    }
+
     /// Lets a capture give up its messages before `seq`.
     pub fn pass_capture(&mut self, id: u64, seq: u64) {
         self.store_mut().pass_capture(id, seq);

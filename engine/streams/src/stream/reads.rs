@@ -1,12 +1,13 @@
 //! Gets, stream info and the captures of backups, which continue over several steps if they are long.
 //!
 //! No entry is applied while a read is unfinished, so its answer describes one moment. No read starts while an entry waits,
-//! so reads and entries take turns.
+//! so reads and entries take turns. A get that needs the tier is [parked](super::parked_reads) and holds up nothing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::captures::CaptureDraft;
+use super::parked_reads::ParkedReads;
 use super::Stream;
 use crate::api::{ApiError, ConsumerBackup, Effects, InfoRequest, Query, QueryReply, SavedPosition, StreamView};
 use crate::consumer::StateDraft;
@@ -35,25 +36,49 @@ pub(super) enum Lookup {
 
 /// A copy of a direct get request, with the progress of its answer.
 #[derive(Debug)]
-struct LongGet {
+pub(super) struct LongGet {
     subject: Vec<u8>,
     reply: Vec<u8>,
     headers: Vec<u8>,
     payload: Vec<u8>,
     freshness: Freshness,
-    progress: DirectGet,
+    pub(super) progress: DirectGet,
+}
+
+impl LongGet {
+    pub(super) fn request(&self) -> InboundMessage<'_> {
+        let Self { subject, reply, headers, payload, .. } = self;
+        InboundMessage { tag: 0, subject, reply, headers, payload }
+    }
 }
 
 #[derive(Debug)]
-enum Read {
+pub(super) enum Read {
     Query { request_id: u64, lookup: Box<Lookup> },
     Get(Box<LongGet>),
 }
 
+impl Read {
+    /// Returns the size of a direct get. The control plane limits the queries.
+    pub(super) fn request_bytes(&self) -> usize {
+        match self {
+            Self::Query { .. } => 0,
+            Self::Get(get) => get.subject.len() + get.reply.len() + get.headers.len() + get.payload.len(),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    unfinished: VecDeque<Read>,
+    pub(super) unfinished: VecDeque<Read>,
+    pub(super) parked: ParkedReads,
     answers: Vec<QueryAnswer>,
+}
+
+impl Reads {
+    pub(super) fn answer(&mut self, request_id: u64, result: Result<QueryReply, ApiError>) {
+        self.answers.push(QueryAnswer { request_id, result });
+    }
 }
 
 impl<B: BlockStorage> Stream<B> {
@@ -66,6 +91,12 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns whether [`Stream::take_answer`] has a result for any query.
     pub fn has_answers(&self) -> bool {
         !self.reads.answers.is_empty()
+    }
+
+    /// Returns whether a query is unfinished, or waits for the tier.
+    pub fn has_query(&self, id: u64) -> bool {
+        let mut reads = self.reads.unfinished.iter().chain(self.reads.parked.iter());
+        reads.any(|read| matches!(read, Read::Query { request_id, .. } if *request_id == id))
     }
 
     /// Takes the result of a long query if it has finished.
@@ -108,9 +139,18 @@ impl<B: BlockStorage> Stream<B> {
         self.store().end_disk_wait();
         let result = self.advance_lookup(&mut lookup, self.begin_read()).ok();
         if result.is_none() {
-            self.reads.unfinished.push_back(Read::Query { request_id, lookup: Box::new(lookup) });
+            // The answer to a query is no message.
+            self.keep_read(Read::Query { request_id, lookup: Box::new(lookup) }, &mut Effects::default());
         }
         result
+    }
+
+    /// Keeps a read whose first step has ended.
+    fn keep_read(&mut self, read: Read, out: &mut Effects) {
+        match self.store_mut().take_awaited_seq() {
+            Some(seq) => self.park(read, seq, out),
+            None => self.reads.unfinished.push_back(read),
+        }
     }
 
     /// Returns the result of a lookup, however long that takes.
@@ -141,7 +181,7 @@ impl<B: BlockStorage> Stream<B> {
                 let view = std::mem::take(details).into_view(request, self.state());
                 let dead_letters = self.dead_letters.outbox().describe(None);
                 let copy = self.contents.describe_copy(self.env.config(), self.env.format());
-                Ok(Ok(QueryReply::Info(Box::new(StreamView { dead_letters, copy, ..view }))))
+                Ok(Ok(QueryReply::Info(Box::new(StreamView { dead_letters, copy, tier: self.tier_view(), ..view }))))
             }
             Lookup::Message(request, search) => Ok(search
                 .answer(self.sourcing.store_with_gaps(&mut self.contents), request, step)?
@@ -186,13 +226,14 @@ impl<B: BlockStorage> Stream<B> {
             Ok(freshness) => Ok(Some(freshness)),
             Err(Halt::Unreadable(cause)) => Err(cause),
             Err(Halt::Unfinished) if may_repeat && self.store().awaits_disk() && out.outgoing.len() == sent_bytes => {
+                self.store_mut().take_awaited_seq();
                 Ok(None)
             }
             Err(Halt::Unfinished) => {
                 let [subject, reply, headers, payload] =
                     [request.subject, request.reply, request.headers, request.payload].map(<[u8]>::to_vec);
                 let get = LongGet { subject, reply, headers, payload, freshness, progress };
-                self.reads.unfinished.push_back(Read::Get(Box::new(get)));
+                self.keep_read(Read::Get(Box::new(get)), out);
                 Ok(Some(freshness.of_answer(request, &self.config().name)))
             }
         }
@@ -216,11 +257,14 @@ impl<B: BlockStorage> Stream<B> {
                 Read::Get(get) => self.advance_get(get, step, out),
                 Read::Query { request_id, lookup } => {
                     let result = self.advance_lookup(lookup, step)?;
-                    self.reads.answers.push(QueryAnswer { request_id: *request_id, result });
+                    self.reads.answer(*request_id, result);
                     Ok(())
                 }
             });
-            advanced.inspect_err(|_| self.reads.unfinished.push_front(read))?;
+            match self.store_mut().take_awaited_seq() {
+                Some(seq) => self.park(read, seq, out),
+                None => advanced.inspect_err(|_| self.reads.unfinished.push_front(read))?,
+            }
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ impl<B: BlockStorage> Stream<B> {
                 self.config().is_staged()
                     || matches!(CommandRecord::name(body), b"update" | b"delete_message" | b"set_state" | b"end_batch")
             }
-            RecordKind::DeadLetter => true,
+            RecordKind::DeadLetter | RecordKind::Tier => true,
             RecordKind::Sourced => self.sourcing.is_acknowledged_to_origin(body),
             // The session record forgets a will once it is stored.
             RecordKind::Publishes => {

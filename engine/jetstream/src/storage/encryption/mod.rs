@@ -7,6 +7,7 @@ mod file_key;
 mod frames;
 mod keys;
 mod keystream;
+mod objects;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ use self::frames::{Coverage, Frames, PAGE_BYTES};
 use self::keys::Cipher;
 pub use self::keys::{DataKey, Keys};
 use self::keystream::Keystream;
+pub(crate) use self::objects::ObjectCipher;
 
 /// A file's place in the store. Authenticated content is valid in no other.
 #[derive(Debug, Clone, Copy)]

@@ -111,7 +111,7 @@ fn record() -> impl Strategy<Value = Record> {
     use RecordKind::{Ack, Clock, Confirmed, ConsumerProgress, DeadLetter, Publisher, Publishes, Sourced, Time};
     let seq = prop_oneof![1..20_u64, 1..=1_u64 << 62];
     let mut kinds = vec![Publishes, Time, Ack, Sourced, Publisher, ConsumerProgress, DeadLetter, Clock, Confirmed];
-    kinds.extend([RecordKind::History, RecordKind::Origin]);
+    kinds.extend([RecordKind::History, RecordKind::Origin, RecordKind::Tier]);
     prop_oneof![
         3 => parts().prop_map(Record::Publish),
         4 => (0..2_usize, seq, any::<i64>(), bytes(), parts()).prop_map(|(source, seq, time_ns, identity, message)| {

@@ -27,6 +27,7 @@ mod shapes;
 mod sourcing;
 mod survey;
 mod takeover;
+mod tiers;
 mod unsent;
 mod untrusted_origin;
 

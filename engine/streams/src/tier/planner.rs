@@ -1,0 +1,306 @@
+//! Chooses the next upload, and finds the objects that have no message any more.
+//!
+//! A secure delete goes first, then the messages that are past `keep_local`, and then the other rewrites.
+
+use std::sync::Arc;
+
+use super::upload::Ending;
+use super::{Backoff, Turn};
+use crate::api::{KeepLocal, TierView};
+use crate::store::{AddedObject, BlockStorage, Catalog, ObjectId, Store, TimeSearch, LOAD_TIMEOUT_NS};
+
+/// A changing stream is examined at an interval in this range, which follows the upload delay.
+const INTERVAL_NS_MIN: i64 = 20_000_000;
+const INTERVAL_NS_MAX: i64 = 1_000_000_000;
+/// An unchanged stream is examined at least this often while some of its messages have yet to reach their age.
+const RESTING_NS_MAX: i64 = 60_000_000_000;
+/// The objects that one examination reviews in turn.
+const REVIEWED_MAX: usize = 32;
+/// The objects that one record retires.
+const EMPTIED_MAX: usize = 256;
+/// An object is rewritten once no more than one of so many of its messages is left.
+const SPARSENESS_MAX: u64 = 4;
+/// No upload begins while so many failed ones await their deletion, so an outage does not grow the catalog.
+const ABANDONED_MAX: usize = 8;
+
+/// The state of the stream and the node that an examination has seen.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+struct Seen {
+    applied: u64,
+    owner: u64,
+    encrypts: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Planner {
+    seen: Seen,
+    /// The earliest time of the next examination.
+    next_ns: i64,
+    /// Nothing is known to be due soon, so that only an entry or a late timer causes the next examination.
+    is_resting: bool,
+    /// The sequence at which the review of the objects continues, and how many it has to see after the last change.
+    review_seq: u64,
+    unreviewed: usize,
+    emptied: Vec<u64>,
+    /// Since when some message has been past `keep_local`, and since when its upload has been due.
+    waiting_since_ns: Option<i64>,
+    due_since_ns: Option<i64>,
+    lag_bytes: u64,
+    lag_ns: i64,
+    is_account_full: bool,
+    /// The tier for which the last examination has found an upload, but the node had no room.
+    awaited_tier: Option<Box<str>>,
+    uploads: Backoff,
+    rewrites: Backoff,
+}
+
+/// The range and the tier of an upload.
+struct Choice {
+    tier: Box<str>,
+    first_seq: u64,
+    last_seq: u64,
+}
+
+impl Planner {
+    #[inline]
+    pub(super) fn has_news(&self, applied: u64) -> bool {
+        self.is_resting && applied != self.seen.applied
+    }
+
+    pub(super) fn take_emptied(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.emptied)
+    }
+
+    pub(super) fn on_upload_ended(&mut self, is_rewrite: bool, ending: Ending, now_ns: i64) {
+        self.is_resting = false;
+        let backoff = if is_rewrite { &mut self.rewrites } else { &mut self.uploads };
+        match ending {
+            Ending::Added => {
+                *backoff = Backoff::default();
+                self.next_ns = now_ns;
+                if !is_rewrite {
+                    self.waiting_since_ns = None;
+                    self.due_since_ns = None;
+                }
+            }
+            Ending::Overtaken => {}
+            Ending::Failed(error) => backoff.on_failed(error, now_ns),
+        }
+    }
+
+    pub(super) fn describe(&self, view: &mut TierView) {
+        view.lag_bytes = self.lag_bytes;
+        view.lag_ns = self.lag_ns;
+        view.upload_error = if self.is_account_full {
+            "the account has reached its limit for tiered bytes".into()
+        } else if self.uploads.error.is_empty() {
+            self.rewrites.error.clone()
+        } else {
+            self.uploads.error.clone()
+        };
+    }
+
+    /// Examines the stream if that is due. Returns the upload to begin, which is none unless the leader `is_free`.
+    pub(super) fn step(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        is_free: bool,
+        turn: &mut Turn<'_>,
+    ) -> Option<ObjectId> {
+        self.is_resting = false;
+        let has_got_room = self.awaited_tier.is_some() && turn.ctx.may_upload;
+        if !has_got_room && !turn.has_reached(self.next_ns) {
+            turn.step.uploads_to.clone_from(&self.awaited_tier);
+            return None;
+        }
+        self.next_ns = turn.now_ns + (turn.ctx.settings.upload_delay_ns / 4).clamp(INTERVAL_NS_MIN, INTERVAL_NS_MAX);
+        self.awaited_tier = None;
+        let choice = self.examine(store, is_free, turn);
+        self.schedule(store, turn);
+        let Choice { tier, first_seq, last_seq } = choice?;
+        if !turn.ctx.may_upload {
+            self.awaited_tier = Some(tier);
+            turn.step.uploads_to.clone_from(&self.awaited_tier);
+            return None;
+        }
+        let (owner, nonce) = (turn.ctx.settings.owner, turn.ctx.nonce);
+        let serial = store.tier()?.catalog.next_serial();
+        if first_seq <= store.uploaded_seq() {
+            // If the rewrite fails, the next review begins after it.
+            self.review_seq = self.review_seq.max(last_seq + 1);
+        }
+        Some(ObjectId { tier, owner, group: turn.group, serial, nonce, first_seq, last_seq })
+    }
+
+    fn examine(&mut self, store: &mut Store<impl BlockStorage>, is_free: bool, turn: &mut Turn<'_>) -> Option<Choice> {
+        let next = self.find_next_range(store, turn);
+        let catalog = &store.tier()?.catalog;
+        let seen = Seen { applied: turn.applied, owner: turn.ctx.settings.owner, encrypts: turn.ctx.encrypts };
+        if std::mem::replace(&mut self.seen, seen) != seen {
+            self.unreviewed = catalog.added().len();
+        }
+        self.find_emptied(catalog, store);
+        let abandoned = catalog.retired().values().filter(|object| object.bytes == 0).count();
+        let may_begin = is_free && catalog.pending().is_none() && abandoned < ABANDONED_MAX;
+        let may_rewrite = may_begin && turn.now_ns >= self.rewrites.until_ns;
+        let outdated = self.review(catalog, store, turn);
+        let erased = find_erased(store);
+        if outdated.is_none() && erased.is_none() && self.unreviewed == 0 && is_free {
+            self.rewrites = Backoff::default();
+        }
+        let rewrite = |id: &Arc<ObjectId>| Choice {
+            tier: turn.tier.map_or_else(|| id.tier.clone(), Box::from),
+            first_seq: id.first_seq,
+            last_seq: id.last_seq,
+        };
+        if let Some(id) = erased.filter(|_| may_rewrite) {
+            return Some(rewrite(id));
+        }
+        if next.is_some() && may_begin && !self.is_account_full && turn.now_ns >= self.uploads.until_ns {
+            return next;
+        }
+        outdated.filter(|_| may_rewrite).map(rewrite)
+    }
+
+    /// Decides when the next examination is due if no entry is applied.
+    fn schedule(&mut self, store: &Store<impl BlockStorage>, turn: &mut Turn<'_>) {
+        let is_erasing = store.is_erasing_objects();
+        if self.due_since_ns.is_some() || self.unreviewed > 0 || !self.emptied.is_empty() || is_erasing {
+            return turn.step.wake_at(self.next_ns);
+        }
+        self.is_resting = true;
+        let has_local = turn.tier.is_some() && store.next_from(store.uploaded_seq() + 1).is_some();
+        if let Some(age_ns) = turn.keep_local.age_ns.filter(|_| has_local) {
+            turn.step.wake_at(self.next_ns.max(turn.now_ns + (age_ns / 8).min(RESTING_NS_MAX)));
+        }
+        if let Some(since_ns) = self.waiting_since_ns {
+            turn.step.wake_at(self.next_ns.max(since_ns.saturating_add(turn.ctx.settings.upload_delay_ns)));
+        }
+    }
+
+    /// Measures the lag, and returns the messages whose upload is due.
+    fn find_next_range(&mut self, store: &mut Store<impl BlockStorage>, turn: &mut Turn<'_>) -> Option<Choice> {
+        let first_seq = store.uploaded_seq() + 1;
+        let oldest_seq = store.next_from(first_seq).filter(|_| turn.tier.is_some());
+        let mut seqs = None;
+        if let Some(oldest_seq) = oldest_seq {
+            let Some(last_seq) = find_last_to_upload(store, turn.keep_local, turn.ageing_ns) else {
+                self.next_ns = turn.now_ns + LOAD_TIMEOUT_NS;
+                turn.step.wake_at(self.next_ns);
+                return None;
+            };
+            seqs = Some(oldest_seq..=last_seq).filter(|seqs| !seqs.is_empty());
+        }
+        let (Some(seqs), Some(tier)) = (seqs, turn.tier) else {
+            self.forget_lag();
+            return None;
+        };
+        self.lag_bytes = store.estimate_bytes(seqs.clone());
+        let cut = store.cut_object(seqs, turn.ctx.settings.object_bytes());
+        let waiting_since_ns = *self.waiting_since_ns.get_or_insert(turn.now_ns);
+        if !cut.is_full && turn.now_ns - waiting_since_ns < turn.ctx.settings.upload_delay_ns {
+            self.due_since_ns = None;
+            self.lag_ns = 0;
+            return None;
+        }
+        self.lag_ns = turn.now_ns - *self.due_since_ns.get_or_insert(turn.now_ns);
+        self.is_account_full = turn.ctx.is_account_full;
+        Some(Choice { tier: tier.into(), first_seq, last_seq: cut.last_seq })
+    }
+
+    fn forget_lag(&mut self) {
+        self.waiting_since_ns = None;
+        self.due_since_ns = None;
+        self.lag_bytes = 0;
+        self.lag_ns = 0;
+        self.is_account_full = false;
+        self.uploads = Backoff::default();
+    }
+
+    /// Limits and purges empty the oldest objects, and those must not wait for the review. Nor must a secure delete.
+    fn find_emptied(&mut self, catalog: &Catalog, store: &Store<impl BlockStorage>) {
+        let oldest = catalog.added().iter().take_while(|object| is_empty(object, store));
+        let erased = store.erased_objects().filter(|object| is_empty(object, store));
+        for object in oldest.take(EMPTIED_MAX).chain(erased) {
+            self.note_emptied(object, store);
+        }
+    }
+
+    fn note_emptied(&mut self, object: &AddedObject, store: &Store<impl BlockStorage>) {
+        if is_captured(object, store) {
+            // The end of a capture is no entry.
+            self.unreviewed = self.unreviewed.max(REVIEWED_MAX + 1);
+        } else {
+            self.emptied.push(object.id.serial);
+        }
+    }
+
+    /// Reviews the next objects, up to one that should be rewritten.
+    fn review<'a>(
+        &mut self,
+        catalog: &'a Catalog,
+        store: &Store<impl BlockStorage>,
+        turn: &Turn<'_>,
+    ) -> Option<&'a Arc<ObjectId>> {
+        let objects = catalog.added();
+        if objects.is_empty() {
+            self.unreviewed = 0;
+        }
+        for _ in 0..self.unreviewed.min(REVIEWED_MAX).min(objects.len()) {
+            let object = objects.get(catalog.position_from(self.review_seq)).or(objects.front())?;
+            self.review_seq = object.id.first_seq;
+            if is_empty(object, store) {
+                self.note_emptied(object, store);
+            } else if is_outdated(object, store, turn) {
+                return Some(&object.id).filter(|_| !is_captured(object, store));
+            }
+            self.review_seq = object.id.last_seq + 1;
+            self.unreviewed -= 1;
+        }
+        None
+    }
+}
+
+/// Returns the last sequence that is past `keep_local`, or `None` while a message is being loaded or is unreadable.
+fn find_last_to_upload(store: &mut Store<impl BlockStorage>, keep_local: KeepLocal, ageing_ns: i64) -> Option<u64> {
+    let last_seq = store.totals().last_seq;
+    match keep_local {
+        KeepLocal { bytes: Some(bytes), .. } => Some(store.seq_before_newest(bytes)),
+        KeepLocal { age_ns: Some(age_ns @ 1..), .. } => {
+            let time_ns = ageing_ns.saturating_sub(age_ns);
+            // The first message that is not uploaded mostly decides, and saves the search.
+            let oldest_seq = store.next_from(store.uploaded_seq() + 1)?;
+            store.await_message_aside(oldest_seq).ok()?;
+            if store.time_of(oldest_seq).ok()?? >= time_ns {
+                return Some(store.uploaded_seq());
+            }
+            let first_kept = store.run_aside(|store, step| TimeSearch::default().advance(store, time_ns, step)).ok()?;
+            Some(first_kept.map_or(last_seq, |seq| seq - 1).max(oldest_seq))
+        }
+        _ => Some(last_seq),
+    }
+}
+
+fn is_empty(object: &AddedObject, store: &Store<impl BlockStorage>) -> bool {
+    store.next_from(object.id.first_seq).is_none_or(|seq| seq > object.id.last_seq)
+}
+
+fn is_captured(object: &AddedObject, store: &Store<impl BlockStorage>) -> bool {
+    store.captures_need_objects(object.id.seqs())
+}
+
+/// Returns an object that has to be rewritten for a secure delete.
+fn find_erased(store: &Store<impl BlockStorage>) -> Option<&Arc<ObjectId>> {
+    let found = store.erased_objects().find(|object| !is_empty(object, store) && !is_captured(object, store));
+    found.map(|object| &object.id)
+}
+
+/// Returns whether an object is in the wrong place, lacks encryption, or has mostly removed messages.
+fn is_outdated(object: &AddedObject, store: &Store<impl BlockStorage>, turn: &Turn<'_>) -> bool {
+    let (id, Some(tier)) = (&object.id, turn.tier) else { return false };
+    if !turn.owns(id) || *id.tier != *tier || turn.ctx.encrypts && !object.layout.is_encrypted() {
+        return true;
+    }
+    // Limits are about to empty the oldest object anyway.
+    !id.covers(store.totals().first_seq) && store.count_messages(id.seqs()) * SPARSENESS_MAX <= object.layout.messages
+}
