@@ -23,7 +23,7 @@ pub enum RecordKind {
     Time = 2,
     /// A consumer's deliveries since its previous record.
     Deliveries = 3,
-    /// A message was acked, terminated or reached `max_deliver`.
+    /// A message was acked, terminated or reached `max_deliver`. From format 13 on, it can also hold runs of acks.
     Ack = 4,
     /// A control plane command, as JSON.
     Command = 5,
@@ -155,12 +155,16 @@ pub(crate) const RECORD_HEADER_BYTES: usize = 5;
 
 /// Writes one record; `body` appends its bytes.
 pub(crate) fn push_record(out: &mut Vec<u8>, kind: RecordKind, body: impl FnOnce(&mut Vec<u8>)) {
-    out.push(kind as u8);
-    let at = out.len();
-    out.extend_from_slice(&[0; 4]);
+    let start = out.len();
+    out.extend_from_slice(&[kind as u8, 0, 0, 0, 0]);
+    extend_record(out, start, body);
+}
+
+/// Lets `body` append to the last record, which begins at `start`.
+pub(crate) fn extend_record(out: &mut Vec<u8>, start: usize, body: impl FnOnce(&mut Vec<u8>)) {
     body(out);
-    let length = (out.len() - at - 4) as u32;
-    if let Some(length_field) = out.get_mut(at..at + 4) {
+    let length = (out.len() - start - RECORD_HEADER_BYTES) as u32;
+    if let Some(length_field) = out.get_mut(start + 1..start + RECORD_HEADER_BYTES) {
         length_field.copy_from_slice(&length.to_le_bytes());
     }
 }

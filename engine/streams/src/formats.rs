@@ -158,6 +158,9 @@ impl Rule {
 
     /// The log records the objects that hold a stream's older messages, and replicas free the blocks of those.
     pub const TIERS: Self = Self { since: 13 };
+
+    /// The explicit acks that ask for no confirmation are logged in runs.
+    pub const ACK_RUNS: Self = Self { since: 13 };
 }
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment.

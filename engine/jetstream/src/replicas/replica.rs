@@ -6,7 +6,7 @@ use natsfleet_core::role_link::stream_input::{records, Record};
 use natsfleet_streams::entry::EntryBuilder;
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::StorageError;
-use natsfleet_streams::stream::{Dependency, Effects, Stream};
+use natsfleet_streams::stream::{expanded_bytes, Dependency, Effects, Stream};
 
 use crate::clock::Now;
 use crate::storage::background::drop_later;
@@ -25,6 +25,8 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct Replica {
     stream: Stream<StreamFiles>,
     entry: Option<EntryBuilder>,
+    /// How much larger that entry would be with a record for each ack.
+    run_savings_bytes: usize,
     /// Complete entries that wait until the group has committed earlier ones.
     queued: VecDeque<Vec<u8>>,
     queued_bytes: usize,
@@ -63,6 +65,7 @@ impl Replica {
             released_to: stream.applied(),
             stream,
             entry: None,
+            run_savings_bytes: 0,
             queued: VecDeque::new(),
             queued_bytes: 0,
             memory_index: None,
@@ -202,8 +205,19 @@ impl Replica {
         if let Some(entry) = &mut self.entry {
             entry.reserve(self.sealed_bytes);
             entry.set_time(time_ns);
+        } else {
+            self.run_savings_bytes = 0;
         }
         self.entry.get_or_insert_with(|| start(time_ns))
+    }
+
+    /// Adds the stream's proposals to the entry under construction. Returns its size with the runs of acks expanded.
+    pub(super) fn push_proposed(&mut self, records: &[u8], time_ns: i64) -> usize {
+        let entry = self.open_entry(time_ns, EntryBuilder::new);
+        entry.push_records(records);
+        let entry_bytes = entry.len();
+        self.run_savings_bytes += expanded_bytes(records) - records.len();
+        entry_bytes + self.run_savings_bytes
     }
 
     /// Returns the entry under construction, as far as it is encoded.

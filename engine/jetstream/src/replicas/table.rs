@@ -14,7 +14,7 @@ use natsfleet_core::role_link::stream_input;
 use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, QueryReply, StreamState};
-use natsfleet_streams::entry::{EntryBuilder, InboundMessages};
+use natsfleet_streams::entry::InboundMessages;
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::{Address, ApiError, Effects, InboundKind, OpenBatches, Storage, Stream, SurveyBudget};
 
@@ -38,7 +38,7 @@ use crate::storage::wal::Raft;
 
 /// The streams and consumers that one step of the survey visits.
 const SURVEY_VISITS: usize = 4096;
-/// An entry that nobody waits for is proposed when it has this size.
+/// An entry that nobody waits for is proposed when it has this size, with its runs of acks expanded.
 const DELAYED_BYTES_MAX: usize = 48 << 10;
 
 /// Work that a call into a stream has left for a job.
@@ -304,9 +304,8 @@ impl Replicas {
             replica.set_time(self.now, &mut self.effects);
             if !self.effects.propose.is_empty() {
                 let can_delay = !replica.is_in_memory() && replica.stream().can_delay(&self.effects.propose);
-                let entry = replica.open_entry(self.now.wall_ns(), EntryBuilder::new);
-                entry.push_records(&self.effects.propose);
-                match can_delay && entry.len() < DELAYED_BYTES_MAX {
+                let waiting_bytes = replica.push_proposed(&self.effects.propose, self.now.wall_ns());
+                match can_delay && waiting_bytes < DELAYED_BYTES_MAX {
                     true => self.delayed.insert(group),
                     false => self.to_propose.insert(group),
                 };
@@ -391,11 +390,7 @@ impl Replicas {
     pub(crate) fn handle_inbound(&mut self, kind: InboundKind, tag: u32, batch: &[u8]) {
         let _step = Activity::ConsumerInput.enter();
         let now_ns = self.now.timer_ns;
-        self.update(tag >> stream_input::KIND_BITS, |stream, effects| {
-            for message in InboundMessages::new(batch) {
-                stream.handle_inbound(kind, message, now_ns, effects);
-            }
-        });
+        self.update(tag >> stream_input::KIND_BITS, |stream, effects| stream.handle_run(kind, batch, now_ns, effects));
     }
 
     /// Returns the buffers of applied entries to the pool.

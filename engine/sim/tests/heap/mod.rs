@@ -11,15 +11,17 @@ thread_local! {
     /// Negative if the thread has freed the memory of others.
     static ALLOCATED: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
 struct CountingAllocator;
 
-// SAFETY: forwards every call unchanged to the system allocator and only counts bytes.
+// SAFETY: forwards every call unchanged to the system allocator and only counts.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATED.set(allocated().wrapping_add_unsigned(layout.size()));
         PEAK.set(PEAK.get().max(allocated()));
+        ALLOCATIONS.set(allocations() + 1);
         // SAFETY: the caller upholds the `GlobalAlloc::alloc` contract.
         unsafe { System.alloc(layout) }
     }
@@ -37,6 +39,11 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 /// Returns the bytes that this thread holds.
 pub fn allocated() -> isize {
     ALLOCATED.get()
+}
+
+/// Returns how often this thread has allocated memory, or has changed the size of an allocation.
+pub fn allocations() -> u64 {
+    ALLOCATIONS.get()
 }
 
 /// Runs a fuzz target, and panics if it needed more than `PEAK_MAX` at any time.

@@ -2,13 +2,17 @@
 
 use std::io::Write;
 
-use natsfleet_core::protocol::hold::held_consumer;
 use natsfleet_core::subjects::reserved::REQUEUE;
 use natsfleet_core::subjects::site::leads_to_hub;
 
+use super::AckNumbers;
 use crate::api::StreamSetup;
+use crate::encoding::headers::parse_digits;
 use crate::encoding::times::parse_duration;
 
+const PREFIX: &[u8] = b"$JS.ACK.";
+/// A number of so many digits cannot overflow.
+const SAFE_DIGITS_MAX: usize = 19;
 /// Smaller timestamps, which are before 2001, are placeholders in an ack subject that a client has built itself.
 const TIME_NS_MIN: i64 = 1_000_000_000_000_000_000;
 /// The tokens after `$JS.ACK.` in an ack subject with domain and account.
@@ -17,8 +21,8 @@ const LONG_TOKENS_MIN: usize = 9;
 /// The delivery that an ack subject identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AckSubject<'a> {
-    /// The consumer's name.
-    pub(crate) consumer: &'a [u8],
+    /// The tokens before the numbers, for [`AckAddress::parse`]. The acks of a run have the same.
+    pub(crate) names: &'a [u8],
     pub(crate) seq: u64,
     pub(crate) consumer_seq: u64,
     pub(crate) deliveries: u64,
@@ -29,38 +33,64 @@ pub(crate) struct AckSubject<'a> {
 impl<'a> AckSubject<'a> {
     /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<seq>.<consumer seq>.<time>.<pending>`, or the form with domain
     /// and account before the stream.
+    #[inline]
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
-        let rest = subject.strip_prefix(b"$JS.ACK.")?;
-        let count = rest.split(|&byte| byte == b'.').count();
-        let mut tokens = rest.split(|&byte| byte == b'.').skip(if count >= LONG_TOKENS_MIN { 3 } else { 1 });
-        let consumer = tokens.next()?;
-        let mut number = || std::str::from_utf8(tokens.next()?).ok()?.parse().ok();
-        let (deliveries, seq, consumer_seq) = (number()?, number()?, number()?);
-        let time_ns = number().and_then(|time: u64| time.try_into().ok()).filter(|&time| time >= TIME_NS_MIN);
-        Some(Self { consumer, seq, consumer_seq, deliveries, time_ns: time_ns.unwrap_or(0) })
+        let tokens = subject.strip_prefix(PREFIX)?;
+        let is_long = memchr::memchr_iter(b'.', tokens).count() + 1 >= LONG_TOKENS_MIN;
+        let last_name = if is_long { 3 } else { 1 };
+        let names_end = memchr::memchr_iter(b'.', tokens).nth(last_name)?;
+        let mut rest = &tokens[names_end + 1..];
+        let deliveries = take_number(&mut rest)?;
+        let seq = take_number(&mut rest)?;
+        let consumer_seq = take_number(&mut rest)?;
+        let time_ns = take_number(&mut rest).and_then(|time| time.try_into().ok()).filter(|&time| time >= TIME_NS_MIN);
+        Some(Self { names: &tokens[..names_end], seq, consumer_seq, deliveries, time_ns: time_ns.unwrap_or(0) })
     }
 }
 
-/// The tokens of an ack or hold subject that name the consumer's stream.
+/// Takes the first token and its dot from `rest`, if the token is a decimal number.
+#[inline]
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    let mut number: u64 = 0;
+    let mut digits = 0;
+    while let Some(digit @ b'0'..=b'9') = rest.get(digits) {
+        number = number.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
+        digits += 1;
+    }
+    let (token, after) = rest.split_at(digits);
+    *rest = if after.is_empty() { after } else { after.strip_prefix(b".")? };
+    match digits {
+        1..=SAFE_DIGITS_MAX => Some(number),
+        _ => parse_digits(token),
+    }
+}
+
+/// The tokens of an ack or hold subject that name the consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AckAddress<'a> {
     /// The domain and the account hash, in the long form.
     pub(super) qualifiers: Option<(&'a [u8], &'a [u8])>,
     pub(super) stream: &'a [u8],
+    pub(super) consumer: &'a [u8],
 }
 
 impl<'a> AckAddress<'a> {
-    /// Returns `None` for a hold subject whose last name is not in the place of a consumer.
-    pub(super) fn parse(subject: &'a [u8]) -> Option<Self> {
-        let mut tokens = subject.strip_prefix(b"$JS.ACK.")?.split(|&byte| byte == b'.');
-        let is_long = match (held_consumer(subject).is_some(), tokens.clone().count()) {
-            (true, 3) => false,
-            (true, 5) => true,
-            (true, _) => return None,
-            (false, count) => count >= LONG_TOKENS_MIN,
+    /// Reads `<stream>.<consumer>` or `<domain>.<account>.<stream>.<consumer>`.
+    pub(super) fn parse(names: &'a [u8]) -> Option<Self> {
+        let mut tokens = names.split(|&byte| byte == b'.');
+        let first = tokens.next()?;
+        let second = tokens.next()?;
+        let Some(stream) = tokens.next() else {
+            return Some(Self { qualifiers: None, stream: first, consumer: second });
         };
-        let qualifiers = if is_long { Some((tokens.next()?, tokens.next()?)) } else { None };
-        Some(Self { qualifiers, stream: tokens.next()? })
+        let consumer = tokens.next()?;
+        tokens.next().is_none().then_some(Self { qualifiers: Some((first, second)), stream, consumer })
+    }
+
+    /// Reads a hold subject, which has one token after the names.
+    pub(super) fn of_hold(subject: &'a [u8]) -> Option<Self> {
+        let tokens = subject.strip_prefix(PREFIX)?;
+        Self::parse(&tokens[..memchr::memrchr(b'.', tokens)?])
     }
 }
 
@@ -125,17 +155,9 @@ pub(super) struct Delivery<'a> {
 
 /// Writes the reply subject of a delivery. `prefix` ends with the consumer name and a dot.
 #[inline]
-pub(super) fn push_subject(out: &mut Vec<u8>, prefix: &[u8], delivery: &Delivery<'_>) {
+pub(super) fn push_subject(out: &mut Vec<u8>, prefix: &[u8], delivery: &Delivery<'_>, numbers: &mut AckNumbers) {
     out.extend_from_slice(prefix);
-    let mut buffer = itoa::Buffer::new();
-    let numbers = [u64::from(delivery.attempts), delivery.seq, delivery.consumer_seq];
-    for number in numbers {
-        out.extend_from_slice(buffer.format(number).as_bytes());
-        out.push(b'.');
-    }
-    out.extend_from_slice(buffer.format(delivery.time_ns).as_bytes());
-    out.push(b'.');
-    out.extend_from_slice(buffer.format(delivery.pending).as_bytes());
+    numbers.push(delivery, out);
     out.push(b'@');
     out.extend_from_slice(delivery.subject);
 }
@@ -167,7 +189,7 @@ impl Prefixes {
 
 /// Returns the prefix shared by all ack subjects of a consumer.
 fn subject_prefix(stream: &str, consumer: &str, domain: &str, account: &str) -> Vec<u8> {
-    let mut prefix = b"$JS.ACK.".to_vec();
+    let mut prefix = PREFIX.to_vec();
     if !account.is_empty() {
         let domain = if domain.is_empty() { "_" } else { domain };
         let _ = write!(prefix, "{domain}.{account}."); // writing to a Vec cannot fail
@@ -182,20 +204,27 @@ mod tests {
 
     #[test]
     fn parses_both_ack_subject_formats() {
-        let delivery = Delivery { attempts: 2, seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b" };
-        let want = Some(AckSubject { consumer: b"c", seq: 7, consumer_seq: 9, deliveries: 2, time_ns: 0 });
-        for prefix in [
-            subject_prefix("S", "c", "", ""),
-            subject_prefix("S", "c", "", "szMpdrwD"),
-            subject_prefix("S", "c", "hub", "szMpdrwD"),
-        ] {
-            let mut subject = Vec::new();
-            push_subject(&mut subject, &prefix, &delivery);
-            let acknowledged = subject.strip_suffix(b"@a.b").unwrap();
-            assert_eq!(AckSubject::parse(acknowledged), want, "{}", String::from_utf8_lossy(acknowledged));
+        for (domain, account) in [("", ""), ("", "szMpdrwD"), ("hub", "szMpdrwD")] {
+            let subject = [&subject_prefix("S", "c", domain, account)[..], b"2.7.9.5.3"].concat();
+            let ack = AckSubject::parse(&subject).unwrap();
+            assert_eq!(ack, AckSubject { seq: 7, consumer_seq: 9, deliveries: 2, time_ns: 0, ..ack });
+            let address = AckAddress::parse(ack.names).unwrap();
+            assert_eq!([address.stream, address.consumer], [b"S", b"c"]);
+            assert_eq!(address.qualifiers.map_or(&[][..], |(_, found)| found), account.as_bytes());
         }
         assert_eq!(subject_prefix("S", "c", "", "h"), b"$JS.ACK._.h.S.c.");
         assert_eq!(AckSubject::parse(b"$JS.ACK.S.c.1.x.1.1.1"), None);
+    }
+
+    #[test]
+    fn number_is_a_whole_token_that_fits() {
+        let seq_of =
+            |token: &str| AckSubject::parse(format!("$JS.ACK.S.c.1.{token}.1.1.1").as_bytes()).map(|ack| ack.seq);
+        assert_eq!(seq_of("18446744073709551615"), Some(u64::MAX));
+        assert_eq!(seq_of("000000000000000000000007"), Some(7));
+        for token in ["18446744073709551616", "", "7x", "-7"] {
+            assert_eq!(seq_of(token), None, "{token}");
+        }
     }
 
     #[test]

@@ -331,7 +331,7 @@ impl Consumer {
     #[inline]
     pub(super) fn count_pulled<B: BlockStorage>(
         &mut self,
-        mut request: PullRequest,
+        mut request: Box<PullRequest>,
         size: i64,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
@@ -490,7 +490,7 @@ impl Consumer {
         let ack_prefix = self.ack_prefixes.select(to, ctx.setup);
         let mut builder = ctx.out.begin_message(address);
         builder.subject(|out| out.extend_from_slice(to));
-        builder.reply(|out| push_subject(out, ack_prefix, &delivery));
+        builder.reply(|out| push_subject(out, ack_prefix, &delivery, ctx.ack_numbers));
         if config.headers_only || pin.is_some() {
             builder.headers(|out| {
                 push_with(out, message.headers, |out| {
@@ -502,7 +502,7 @@ impl Consumer {
                     }
                 });
             });
-        } else {
+        } else if !message.headers.is_empty() {
             builder.headers(|out| out.extend_from_slice(message.headers));
         }
         if !config.headers_only {
@@ -524,13 +524,7 @@ impl Consumer {
     #[inline]
     pub(super) fn track_delivery(&mut self, seq: u64, consumer_seq: u64, now_ns: i64) {
         match self.leader.runs.last_mut() {
-            Some(run)
-                if run.seq + u64::from(run.length) == seq
-                    && run.consumer_seq + u64::from(run.length) == consumer_seq
-                    && run.length < RUN_MAX =>
-            {
-                run.length += 1;
-            }
+            Some(run) if run.is_followed_by(seq, consumer_seq) && run.length < RUN_MAX => run.length += 1,
             last => {
                 if last.is_none() {
                     self.leader.runs_since_ns = now_ns;

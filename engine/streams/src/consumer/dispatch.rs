@@ -14,44 +14,61 @@ use crate::entry::InboundMessage;
 use crate::store::BlockStorage;
 
 impl Consumers {
-    pub(crate) fn handle_ack<B: BlockStorage>(
+    /// Handles a run of messages on ack subjects. Those that follow one for the same consumer need no search for it.
+    pub(crate) fn handle_acks<'a, B: BlockStorage>(
         &mut self,
-        message: &InboundMessage<'_>,
+        messages: impl Iterator<Item = InboundMessage<'a>>,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
-        if !self.is_addressed(message.subject, ctx.setup) {
-            return;
+        let mut names: &[u8] = &[];
+        let mut addressed = None;
+        for message in messages {
+            if held_consumer(message.subject).is_some() {
+                self.handle_hold(&message, ctx);
+                continue;
+            }
+            let Some(ack) = AckSubject::parse(message.subject) else { continue };
+            if ack.names != names {
+                names = ack.names;
+                addressed = AckAddress::parse(names).and_then(|address| self.find_addressed(address, ctx.setup));
+                if let Some(number) = addressed {
+                    self.wake(number);
+                }
+            }
+            let Some(consumer) = addressed.and_then(|number| self.list.get_mut(number)) else { continue };
+            // Only the routers of an account that restricts reads return deliveries.
+            if message.payload != WITHHELD || ReadScope::find(message.headers).is_none() {
+                consumer.handle_ack(&ack, &message, ctx);
+            } else if let Some(delivered) = ctx.recent_deliveries.take_returned(consumer.number, ack.seq) {
+                consumer.handle_undelivered(delivered, ctx.now_ns);
+            }
         }
-        let Some(ack) = AckSubject::parse(message.subject) else { return self.handle_hold(message, ctx) };
-        let Some(consumer) = self.by_name(ack.consumer) else { return };
-        let number = consumer.number;
-        // Only the routers of an account that restricts reads return deliveries.
-        if message.payload != WITHHELD || ReadScope::find(message.headers).is_none() {
-            consumer.handle_ack(&ack, message, ctx);
-        } else if let Some(delivered) = ctx.recent_deliveries.take_returned(number, ack.seq) {
-            consumer.handle_undelivered(delivered, ctx.now_ns);
-        }
-        self.wake(number);
     }
 
-    /// Whether an ack or hold is for this stream. The subscription `$JS.ACK.<stream>.<consumer>.>` also matches the long
-    /// form if its domain is the name of the stream, and a right to that subject must not extend to other consumers.
-    fn is_addressed(&mut self, subject: &[u8], setup: &StreamSetup) -> bool {
+    /// Returns the number of the consumer that an ack or hold is for. The subscription `$JS.ACK.<stream>.<consumer>.>`
+    /// also matches the long form if its domain is the name of the stream, and a right to that subject must not extend
+    /// to other consumers.
+    fn find_addressed(&mut self, address: AckAddress<'_>, setup: &StreamSetup) -> Option<u32> {
         let name = setup.name.as_bytes();
-        let Some(address) = AckAddress::parse(subject).filter(|address| address.stream == name) else { return false };
-        let Some((_, account)) = address.qualifiers.filter(|&(domain, _)| domain == name) else { return true };
-        let own_domain = if setup.domain.is_empty() { "_" } else { &setup.domain };
-        own_domain == setup.name && self.by_name(account).is_none()
+        if address.stream != name {
+            return None;
+        }
+        if let Some((_, account)) = address.qualifiers.filter(|&(domain, _)| domain == name) {
+            let own_domain = if setup.domain.is_empty() { "_" } else { &setup.domain };
+            if own_domain != setup.name || self.by_name(account).is_some() {
+                return None;
+            }
+        }
+        self.by_name(address.consumer).map(|consumer| consumer.number)
     }
 
     #[cold]
     fn handle_hold<B: BlockStorage>(&mut self, message: &InboundMessage<'_>, ctx: &mut ConsumerContext<'_, B>) {
-        let Some((name, hold)) = held_consumer(message.subject).zip(HoldMessage::parse(message.payload)) else {
-            return;
-        };
-        if let Some(consumer) = self.by_name(name) {
+        let Some(address) = AckAddress::of_hold(message.subject) else { return };
+        let Some(hold) = HoldMessage::parse(message.payload) else { return };
+        let Some(number) = self.find_addressed(address, ctx.setup) else { return };
+        if let Some(consumer) = self.get_mut(number) {
             consumer.handle_hold(hold, ctx.recent_deliveries, ctx.now_ns);
-            let number = consumer.number;
             self.wake(number);
         }
     }

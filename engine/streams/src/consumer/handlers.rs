@@ -15,6 +15,7 @@ use crate::api::{Notification, NotificationKind};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::find_number;
 use crate::entry::{push_record, InboundMessage, RecordKind};
+use crate::formats::Rule;
 use crate::store::{BlockStorage, Store};
 
 /// How long a push consumer pauses after a delivery had no subscriber, so that the interest update can arrive.
@@ -65,10 +66,16 @@ impl Consumer {
             }
             AckOutcome::Exhausted => self.position.mark_exhausted(record.seq),
         }
-        if !self.leader.stale_deliveries.keeps_key(record.seq, time_ns) {
-            self.release_key(record.seq);
-        }
+        self.release_acked_key(record.seq, time_ns);
         removed
+    }
+
+    /// Frees the key of a message that is no longer pending, unless a worker may still process it.
+    #[inline]
+    pub(super) fn release_acked_key(&mut self, seq: u64, time_ns: i64) {
+        if !self.leader.stale_deliveries.keeps_key(seq, time_ns) {
+            self.release_key(seq);
+        }
     }
 
     /// Proposes an ack record, after any unrecorded deliveries.
@@ -147,7 +154,7 @@ impl Consumer {
         self.leader.requests = self.leader.requests.wrapping_add(1).max(1);
         request.is_held = self.leader.holds.covers(inbox);
         request.number = self.leader.requests;
-        self.leader.waiting.list.push_back(request);
+        self.leader.waiting.list.push_back(Box::new(request));
         if is_set_aside(message.headers) {
             self.leader.waiting.set_aside(inbox, ctx.now_ns);
         }
@@ -294,11 +301,18 @@ impl Consumer {
         if !explicit {
             self.position.pending.mark_acks_proposed_before(ack.seq);
         }
-        self.propose_ack(AckOutcome::Acked, (ack.seq, ack.consumer_seq), reply, ctx.out);
+        if explicit && reply.is_empty() && ctx.format.has(Rule::ACK_RUNS) {
+            self.propose_in_run(ack.seq, ack.consumer_seq, &mut ctx.open_acks, ctx.out);
+        } else {
+            self.propose_ack(AckOutcome::Acked, (ack.seq, ack.consumer_seq), reply, ctx.out);
+        }
     }
 
     /// Emits an ack metric for `sample_freq` percent of acks.
     fn sample<B: BlockStorage>(&mut self, ack: &AckSubject<'_>, ctx: &mut ConsumerContext<'_, B>) {
+        if self.config.sample_freq.is_empty() {
+            return;
+        }
         let percent: u32 = self.config.sample_freq.trim_end_matches('%').parse().unwrap_or(0);
         if percent == 0 || self.config.ack_policy != AckPolicy::Explicit {
             return;
@@ -367,7 +381,7 @@ impl Consumer {
         let consumer_seq = find_number(message.headers, "Nats-Last-Consumer").unwrap_or(0);
         let seq = find_number(message.headers, "Nats-Last-Stream").unwrap_or(0);
         if seq <= self.position.delivered.stream {
-            self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq, deliveries: 1, time_ns: 0 }, b"", ctx);
+            self.accept_ack(&AckSubject { names: b"", seq, consumer_seq, deliveries: 1, time_ns: 0 }, b"", ctx);
         }
     }
 

@@ -4,6 +4,8 @@
 //! changes. A consumer accesses its stream only through a [`ConsumerContext`].
 
 mod ack;
+mod ack_numbers;
+mod ack_runs;
 mod confirmation;
 mod confirmed;
 mod dead_letter;
@@ -56,6 +58,9 @@ use std::sync::Arc;
 use natsfleet_core::collections::hash::Rng;
 
 pub use crate::api::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
+pub(crate) use ack_numbers::AckNumbers;
+pub use ack_runs::expanded_bytes;
+pub(crate) use ack_runs::AckRuns;
 pub(crate) use confirmation::asks_for_confirmation;
 pub(crate) use confirmed::{logs_confirmations, Confirmed};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
@@ -98,6 +103,9 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) out: &'a mut Effects,
     pub(crate) setup: &'a StreamSetup,
     pub(crate) recent_deliveries: &'a mut RecentDeliveries,
+    pub(crate) ack_numbers: &'a mut AckNumbers,
+    /// The last record of acks that this call has proposed.
+    pub(crate) open_acks: Option<ack_runs::OpenAcks>,
     pub(crate) rng: &'a mut Rng,
     /// The monotonic time, which all of a consumer's timers and times are on.
     pub(crate) now_ns: i64,
@@ -119,7 +127,7 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
 /// Maximum length of a `DeliveryRun`.
 const RUN_MAX: u32 = 1 << 20;
 
-/// Consecutive deliveries not yet proposed to the Raft log.
+/// Consecutive deliveries, as the log records them and their acks.
 #[derive(Debug, Clone, Copy)]
 struct DeliveryRun {
     seq: u64,
@@ -131,6 +139,19 @@ impl DeliveryRun {
     #[inline]
     fn read(rest: &mut Reader<'_>) -> Option<Self> {
         Some(Self { seq: rest.u64()?, consumer_seq: rest.u64()?, length: rest.u32()?.min(RUN_MAX) })
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.seq.to_le_bytes());
+        out.extend_from_slice(&self.consumer_seq.to_le_bytes());
+        out.extend_from_slice(&self.length.to_le_bytes());
+    }
+
+    /// Returns whether this delivery would be the next one of the run. A client's ack can name any numbers.
+    #[inline]
+    fn is_followed_by(&self, seq: u64, consumer_seq: u64) -> bool {
+        let length = u64::from(self.length);
+        self.seq.checked_add(length) == Some(seq) && self.consumer_seq.checked_add(length) == Some(consumer_seq)
     }
 }
 
@@ -548,9 +569,7 @@ impl Consumer {
             body.extend_from_slice(&self.number.to_le_bytes());
             body.extend_from_slice(&self.position.generation.to_le_bytes());
             for run in self.leader.runs.drain(..) {
-                body.extend_from_slice(&run.seq.to_le_bytes());
-                body.extend_from_slice(&run.consumer_seq.to_le_bytes());
-                body.extend_from_slice(&run.length.to_le_bytes());
+                run.write(body);
             }
         });
     }

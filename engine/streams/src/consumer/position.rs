@@ -334,9 +334,7 @@ impl Position {
         match self.policy {
             AckPolicy::None => {}
             AckPolicy::Explicit => {
-                let entry = self.pending.remove(seq);
-                if entry.is_some() || self.exhausted.remove(&seq) {
-                    self.advance_ack_floor(entry.map_or(consumer_seq, |entry| entry.consumer_seq), seq);
+                if self.acknowledge_one(seq, consumer_seq) {
                     released(seq);
                 }
             }
@@ -354,6 +352,18 @@ impl Position {
             }
         }
         removed
+    }
+
+    /// Applies an explicit ack. Returns false if the message was acknowledged already, or never delivered.
+    #[inline]
+    pub(super) fn acknowledge_one(&mut self, seq: u64, consumer_seq: u64) -> bool {
+        let first_delivery = match self.pending.remove(seq) {
+            Some(entry) => entry.consumer_seq,
+            None if self.exhausted.remove(&seq) => consumer_seq,
+            None => return false,
+        };
+        self.advance_ack_floor(first_delivery, seq);
+        true
     }
 
     /// Advances the ack floor after a pending message was removed.

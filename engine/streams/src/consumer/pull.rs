@@ -229,14 +229,15 @@ fn check_limits(options: &PullOptions, config: &ConsumerConfig) -> Result<(), St
 /// Pull requests in round-robin order: a served request moves to the back.
 #[derive(Debug, Default)]
 pub(super) struct WaitQueue {
-    pub(super) list: VecDeque<PullRequest>,
+    /// Each delivery moves its request to the end, so the requests are boxed.
+    pub(super) list: VecDeque<Box<PullRequest>>,
     /// The requests whose inbox has no interest, oldest first. Their clients may be reconnecting.
     absent: VecDeque<AbsentRequest>,
 }
 
 #[derive(Debug)]
 struct AbsentRequest {
-    request: PullRequest,
+    request: Box<PullRequest>,
     until_ns: i64,
 }
 
@@ -293,7 +294,7 @@ impl WaitQueue {
     /// Removes all requests, including those that are set aside.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = PullRequest> {
         let Self { list, absent } = std::mem::take(self);
-        list.into_iter().chain(absent.into_iter().map(|each| each.request))
+        list.into_iter().chain(absent.into_iter().map(|each| each.request)).map(|request| *request)
     }
 
     /// Returns the index of the first request with the lowest priority number among those that are not held.
@@ -314,7 +315,7 @@ impl WaitQueue {
     /// Returns the next heartbeat, inbox watch or expiry deadline.
     pub(super) fn due_ns(&self) -> i64 {
         let due_ns = |request: &PullRequest| request.expires_ns.min(request.heartbeat_due_ns).min(request.watch_due_ns);
-        self.list.iter().map(due_ns).min().unwrap_or(NEVER)
+        self.list.iter().map(Box::as_ref).map(due_ns).min().unwrap_or(NEVER)
     }
 }
 

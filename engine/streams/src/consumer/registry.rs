@@ -57,7 +57,11 @@ pub(crate) struct Consumers {
     loading: BTreeSet<u32>,
     /// Deadlines with their consumer number. Entries may be stale.
     timers: BinaryHeap<Reverse<(i64, u32)>>,
+    /// The consumers that match `matched_subject`. A run of messages often has one subject.
     matches: Vec<u32>,
+    matched_subject: Vec<u8>,
+    /// No filter has changed since `matches` was found.
+    are_matches_current: bool,
     /// Counts subject lookups, so that a consumer with several matching filters is visited once.
     lookups: u64,
     /// The time of the entry that is being applied.
@@ -85,6 +89,8 @@ impl Consumers {
             loading: BTreeSet::new(),
             timers: BinaryHeap::new(),
             matches: Vec::new(),
+            matched_subject: Vec::new(),
+            are_matches_current: false,
             lookups: 0,
             entry_ns: 0,
             succession: Succession::default(),
@@ -212,6 +218,7 @@ impl Consumers {
 
     fn index(&mut self, number: u32) {
         let Some(consumer) = self.list.get(number) else { return };
+        self.are_matches_current = false;
         self.direct_count += usize::from(consumer.config.direct);
         self.ordered.extend(KeyRule::of(&consumer.config).map(|_| number));
         if starts_with_listing(&consumer.config) {
@@ -236,6 +243,7 @@ impl Consumers {
 
     fn unindex(&mut self, number: u32) {
         let Some(consumer) = self.list.get(number) else { return };
+        self.are_matches_current = false;
         self.direct_count -= usize::from(consumer.config.direct);
         self.ordered.remove(&number);
         self.listings.remove(&number);
@@ -257,20 +265,27 @@ impl Consumers {
         if self.list.is_empty() {
             return;
         }
-        let mut matches = std::mem::take(&mut self.matches);
-        matches.extend_from_slice(self.unfiltered.as_slice());
-        let lists = &self.lists;
-        self.filters.for_each_match(subject, &mut |list| {
-            matches.extend(lists.get(list as usize).map_or(&[][..], NumberList::as_slice))
-        });
+        if !self.are_matches_current || self.matched_subject != subject {
+            self.find_matches(subject);
+        }
         self.lookups += 1;
-        for number in matches.drain(..) {
+        for &number in &self.matches {
             if let Some(consumer) = self.list.get_mut(number).filter(|consumer| consumer.last_lookup != self.lookups) {
                 consumer.last_lookup = self.lookups;
                 visit(consumer);
             }
         }
-        self.matches = matches;
+    }
+
+    fn find_matches(&mut self, subject: &[u8]) {
+        self.matches.clear();
+        self.matches.extend_from_slice(self.unfiltered.as_slice());
+        self.filters.for_each_match(subject, &mut |list| {
+            self.matches.extend(self.lists.get(list as usize).map_or(&[][..], NumberList::as_slice))
+        });
+        self.matched_subject.clear();
+        self.matched_subject.extend_from_slice(subject);
+        self.are_matches_current = true;
     }
 
     /// Calls `visit` for each consumer that matches `subject` or delivered the message under an earlier filter.

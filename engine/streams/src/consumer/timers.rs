@@ -265,7 +265,7 @@ impl Consumer {
         }
         let is_eligible =
             |request: &PullRequest| !request.is_held && self.is_eligible(request, self.leader.num_pending.unwrap_or(0));
-        if !self.config.is_push() && !self.leader.waiting.list.iter().any(is_eligible) {
+        if !self.config.is_push() && !self.leader.waiting.list.iter().map(Box::as_ref).any(is_eligible) {
             return Some("no pull request meets the priority policy");
         }
         None

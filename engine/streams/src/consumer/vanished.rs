@@ -151,7 +151,7 @@ impl Consumer {
     }
 
     /// A client resumes after the stream sequence of its last delivery, so a marker repeats that.
-    fn build_marker<B: BlockStorage>(&self, subject: &[u8], to: &[u8], ctx: &ConsumerContext<'_, B>) -> Marker {
+    fn build_marker<B: BlockStorage>(&self, subject: &[u8], to: &[u8], ctx: &mut ConsumerContext<'_, B>) -> Marker {
         let delivery = Delivery {
             attempts: 1,
             seq: self.position.delivered.stream,
@@ -161,7 +161,7 @@ impl Consumer {
             subject,
         };
         let mut reply = Vec::new();
-        push_subject(&mut reply, self.ack_prefixes.select(to, ctx.setup), &delivery);
+        push_subject(&mut reply, self.ack_prefixes.select(to, ctx.setup), &delivery, ctx.ack_numbers);
         match split_object(subject) {
             None => Marker { reply, headers: KEY_HEADERS, payload: Vec::new() },
             Some(_) if self.config.headers_only => Marker { reply, headers: b"", payload: Vec::new() },

@@ -109,6 +109,18 @@ impl Ingest {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<(), Unfinished> {
+        if self.deferred.is_empty() && !contents.has_queued_removals() {
+            return Ok(());
+        }
+        self.work_off_pending(step, contents, ctx)
+    }
+
+    fn work_off_pending(
+        &mut self,
+        step: Step,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
         contents.continue_removals(step, ctx)?;
         while let Some(Deferred { record, directives }) = self.deferred.pop_front() {
             if let Some(message) = InboundMessages::new(&record).next() {
@@ -136,11 +148,7 @@ impl Ingest {
             }
             _ => self.store_message(&directives.rewrite(inbound), directives.ttl, contents, ctx),
         };
-        let id = publish_headers.msg_id.filter(|_| ctx.config.duplicate_window > 0);
-        if let Some(id) = id.filter(|id| contents.site_usage.admit_id(id, inbound, ctx)) {
-            self.dedupe.add(id, seq, ctx.time_ns);
-        }
-        self.set_last_id(publish_headers.msg_id);
+        self.remember_id(publish_headers.msg_id, seq, inbound, contents, ctx);
         if let Some(rollup) = directives.rollup {
             roll_up(rollup, inbound.subject, seq, contents, ctx);
         }
@@ -154,6 +162,23 @@ impl Ingest {
             }
         }
         seq
+    }
+
+    /// Notes the ID of a publish that was stored as `seq`, or that it had none.
+    #[inline]
+    pub(super) fn remember_id(
+        &mut self,
+        msg_id: Option<&[u8]>,
+        seq: u64,
+        inbound: &InboundMessage<'_>,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &StreamContext<'_>,
+    ) {
+        let id = msg_id.filter(|_| ctx.config.duplicate_window > 0);
+        if let Some(id) = id.filter(|id| contents.site_usage.admit_id(id, inbound, ctx)) {
+            self.dedupe.add(id, seq, ctx.time_ns);
+        }
+        self.set_last_id(msg_id);
     }
 
     /// Stores a validated message and enforces the stream's limits.
@@ -179,16 +204,15 @@ impl Ingest {
             }
             _ => None,
         };
-        let headers = match ttl {
+        let seq = match ttl {
             Ttl::After(ns) if ttl != requested_ttl => {
                 self.headers.clear();
                 let push_ttl = |out: &mut Vec<u8>| push_number(out, "Nats-TTL", (ns / SECOND_NS) as u64);
                 push_without(&mut self.headers, inbound.headers, |name| name == b"Nats-TTL", push_ttl);
-                &self.headers
+                contents.append(&InboundMessage { headers: &self.headers, ..*inbound }, time_ns, ttl, ctx)
             }
-            _ => inbound.headers,
+            _ => contents.append(inbound, time_ns, ttl, ctx),
         };
-        let seq = contents.append(&InboundMessage { headers, ..*inbound }, time_ns, ttl, ctx);
         if let (Some(previous), Some(republisher)) = (previous, &mut self.republisher) {
             republisher.send(seq, previous, contents.store_mut(), ctx);
         }
@@ -222,9 +246,12 @@ impl Ingest {
         self.dedupe.shift_back(step.by_ns);
     }
 
+    #[inline]
     pub(crate) fn set_last_id(&mut self, id: Option<&[u8]>) {
         self.last_msg_id.clear();
-        self.last_msg_id.extend_from_slice(id.unwrap_or_default());
+        if let Some(id) = id {
+            self.last_msg_id.extend_from_slice(id);
+        }
     }
 
     pub(crate) fn save_last_id(&self, out: &mut Vec<u8>) {

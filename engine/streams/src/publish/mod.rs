@@ -10,6 +10,7 @@ mod format1;
 mod growth;
 mod ingest;
 mod mqtt_ids;
+mod ordinary;
 mod pub_ack;
 mod reads;
 mod records;
@@ -35,7 +36,7 @@ use crate::encoding::binary::Reader;
 use crate::encoding::headers::{without_header, without_status, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::formats::{Format, Rule};
-use crate::retention::Contents;
+use crate::retention::{keeps_unsent, Contents};
 use crate::store::BlockStorage;
 use admission::{Admission, Candidate};
 use atomic_batch::AtomicBatches;
@@ -54,6 +55,13 @@ pub(crate) struct DryRun {
     pub(crate) subject: Vec<u8>,
     pub(crate) is_duplicate: bool,
     pub(crate) rejection: Option<ApiError>,
+}
+
+/// What holds for all publishes of a run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Run {
+    /// The stream's settings add nothing to an [ordinary] publish.
+    has_ordinary: bool,
 }
 
 /// The protocol with publishing clients: the subject transform, open batches and responses.
@@ -83,8 +91,36 @@ impl Publisher {
         }
     }
 
-    /// Applies one publish. The leader also responds.
+    /// Examines the stream's settings for a run of publishes, during which they cannot change.
+    pub(crate) fn begin_run(&self, ctx: &StreamContext<'_>) -> Run {
+        let config = ctx.config;
+        let checks_each = self.transform.is_some()
+            || config.sealed
+            || config.allow_msg_counter
+            || keeps_unsent(config, ctx.format)
+            || !ctx.format.has(Rule::ORDERED_ADMISSION);
+        Run { has_ordinary: !checks_each }
+    }
+
+    /// Applies one publish of a run. The leader also responds.
+    #[inline]
     pub(crate) fn publish(
+        &mut self,
+        run: Run,
+        inbound: &InboundMessage<'_>,
+        ingest: &mut Ingest,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) {
+        let stored = if run.has_ordinary { ordinary::try_store(inbound, ingest, contents, ctx) } else { None };
+        match stored {
+            Some(seq) if ctx.is_leader => self.acks.send_stored(inbound.reply, seq, ctx),
+            Some(_) => {}
+            None => self.publish_with_all_checks(inbound, ingest, contents, ctx),
+        }
+    }
+
+    fn publish_with_all_checks(
         &mut self,
         inbound: &InboundMessage<'_>,
         ingest: &mut Ingest,

@@ -48,6 +48,17 @@ impl PubAckWriter {
         Self { ack_prefix }
     }
 
+    /// Like `send`, for a stored message that is no counter.
+    #[inline]
+    pub(super) fn send_stored(&self, reply: &[u8], seq: u64, ctx: &mut StreamContext<'_>) {
+        if reply.is_empty() || ctx.config.no_ack {
+            return;
+        }
+        let mut builder = ctx.out.begin_message(ctx.address());
+        builder.subject(|out| out.extend_from_slice(reply));
+        builder.payload(|out| self.push_ack(out, seq, b"}"));
+    }
+
     #[inline]
     pub(super) fn send(
         &self,

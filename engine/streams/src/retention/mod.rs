@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use crate::api::{Notification, NotificationKind};
 use crate::api::{Retention, StreamContext, StreamSetup};
-use crate::consumer::{Confirmed, Consumer, ConsumerContext, Consumers, RecentDeliveries};
+use crate::consumer::{AckNumbers, Confirmed, Consumer, ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::encoding::pieces::Pieces;
@@ -36,6 +36,7 @@ pub(crate) struct Contents<B: BlockStorage> {
     consumers: Consumers,
     holds: Holds,
     recent_deliveries: RecentDeliveries,
+    ack_numbers: AckNumbers,
     expiry: Expiry,
     schedules: ScheduleIndex,
     /// The stream was purged while unreplicated, so it reports a first sequence even if it never had a message.
@@ -114,6 +115,7 @@ impl<B: BlockStorage> Contents<B> {
             consumers: Consumers::new(seed),
             holds: Holds::default(),
             recent_deliveries: RecentDeliveries::default(),
+            ack_numbers: AckNumbers::default(),
             expiry: Expiry::default(),
             schedules: ScheduleIndex::default(),
             was_purged: false,
@@ -226,6 +228,7 @@ impl<B: BlockStorage> Contents<B> {
             store,
             consumers,
             recent_deliveries,
+            ack_numbers,
             step_work,
             confirmed,
             history,
@@ -243,6 +246,8 @@ impl<B: BlockStorage> Contents<B> {
                 out: ctx.out,
                 setup: ctx.setup,
                 recent_deliveries,
+                ack_numbers,
+                open_acks: None,
                 rng: ctx.rng,
                 now_ns,
                 clock: ctx.clock,
@@ -325,6 +330,11 @@ impl<B: BlockStorage> Contents<B> {
             self.expiry.add_deadline(time_ns.saturating_add(ns), seq);
         }
         seq
+    }
+
+    #[inline]
+    pub(crate) fn has_queued_removals(&self) -> bool {
+        !self.removals.is_empty()
     }
 
     pub(crate) fn take_erased(&mut self) -> bool {

@@ -15,13 +15,15 @@ use std::ops::Range;
 use super::removals::{Release, Removal};
 use super::{keeps_unsent, Contents};
 use crate::api::{Retention, StreamContext};
-use crate::consumer::{AckRecord, Consumer, RemovedSeqs};
+use crate::consumer::{AckRecord, AckRuns, Consumer, RemovedSeqs};
 use crate::encoding::binary::Reader;
 use crate::formats::Rule;
 use crate::store::{BlockStorage, Filter, Step, Unfinished};
 
 /// Up to this many consumed messages are released at once, which needs no allocation.
 const RELEASED_AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 256 };
+/// Applying one ack of a run.
+const ACK_WORK: u64 = 2;
 /// Checking whether a consumer needs a message or a subject.
 const CHECK_WORK: u64 = 8;
 /// Listing more unacknowledged messages would take too long for one step, so the whole stream is checked instead. This
@@ -281,19 +283,28 @@ impl<B: BlockStorage> Contents<B> {
 
     pub(crate) fn apply_ack(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {
         let Some(number) = rest.u32() else { return };
-        let Some(record) = AckRecord::read(&mut rest) else { return };
-        let keeps_all = ctx.config.retention == Retention::Limits;
         let Some(consumer) = self.consumers.get_mut(number) else { return };
-        let mut released = std::mem::take(&mut self.released);
-        let removed = consumer.apply_ack(&record, ctx.entry_timer_ns(), |seq| {
+        let keeps_all = ctx.config.retention == Retention::Limits;
+        let release = |seq| {
             if !keeps_all {
-                released.push(seq);
+                self.released.push(seq);
             }
-        });
+        };
+        let mut removed = RemovedSeqs::default();
+        let mut reply: &[u8] = &[];
+        if let Some(runs) = AckRuns::read(rest).filter(|_| ctx.format.has(Rule::ACK_RUNS)) {
+            consumer.apply_ack_runs(&runs, ctx.entry_timer_ns(), release);
+            self.store.add_work(ACK_WORK * runs.count() as u64);
+        } else {
+            let Some(record) = AckRecord::read(&mut rest) else { return };
+            removed = consumer.apply_ack(&record, ctx.entry_timer_ns(), release);
+            reply = record.reply;
+        }
+        let released = std::mem::take(&mut self.released);
         self.release_all(if keeps_all { RemovedSeqs::default() } else { removed }, released, ctx);
         if ctx.is_leader {
-            if !record.reply.is_empty() {
-                ctx.out.send(ctx.address(), record.reply, b"", b"", b"");
+            if !reply.is_empty() {
+                ctx.out.send(ctx.address(), reply, b"", b"", b"");
             }
             self.consumers.wake(number);
         }

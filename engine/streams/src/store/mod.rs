@@ -179,6 +179,8 @@ pub struct Store<B: BlockStorage> {
     options: StoreOptions,
     totals: Totals,
     segments: VecDeque<Segment>,
+    /// Where the last search among the segments has ended. It is only a guess for the next one.
+    last_located: Cell<usize>,
     subjects: Subjects,
     cache: IndexCache,
     loading: Loading,
@@ -262,6 +264,7 @@ impl<B: BlockStorage> Store<B> {
             options,
             totals: Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() },
             segments: VecDeque::new(),
+            last_located: Cell::new(0),
             subjects: Subjects::new(options.seed),
             tail: Tail::default(),
             has_active_block: false,
@@ -389,7 +392,7 @@ impl<B: BlockStorage> Store<B> {
         let seq = self.totals.last_seq + 1;
         let length = record::encoded_length(subject.len(), headers.len(), payload.len()) as u32;
         let message = Message { seq, time_ns, subject, headers, payload };
-        if !self.follows_plan(message) {
+        if !self.follows_plan(&message) {
             self.prepare_segment(seq, time_ns, length);
         } else if let Some(segment) = self.segments.back_mut() {
             segment.pad_to(seq);
@@ -541,9 +544,23 @@ impl<B: BlockStorage> Store<B> {
         let last = self.segments.len().checked_sub(1)?;
         let at = match self.segments.get(last) {
             Some(segment) if segment.first <= seq => last,
-            _ => self.segments.partition_point(|segment| segment.first <= seq).checked_sub(1)?,
+            _ => self.find_earlier_segment(seq)?,
         };
         self.segments.get(at)?.slot(seq).map(|slot| (at, slot))
+    }
+
+    /// Returns the last segment that starts at or before `seq`. A run of deliveries or acks stays in one.
+    #[inline]
+    fn find_earlier_segment(&self, seq: u64) -> Option<usize> {
+        let guess = self.last_located.get();
+        if let (Some(segment), Some(next)) = (self.segments.get(guess), self.segments.get(guess + 1)) {
+            if (segment.first..next.first).contains(&seq) {
+                return Some(guess);
+            }
+        }
+        let at = self.segments.partition_point(|segment| segment.first <= seq).checked_sub(1)?;
+        self.last_located.set(at);
+        Some(at)
     }
 
     /// Segment and slot of a message.

@@ -136,8 +136,8 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns true if `message` is the next record of a planned block, which is then the active one.
     #[inline]
-    pub(super) fn follows_plan(&mut self, message: Message<'_>) -> bool {
-        self.tail.expects(message) || !self.planned.is_empty() && self.enter_plan(message)
+    pub(super) fn follows_plan(&mut self, message: &Message<'_>) -> bool {
+        self.tail.expects(message) || !self.planned.is_empty() && self.enter_plan(*message)
     }
 
     #[cold]

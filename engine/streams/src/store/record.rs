@@ -13,6 +13,8 @@
 
 use std::ops::Range;
 
+use natsfleet_checksum::append_parts;
+
 use crate::encoding::binary::Reader;
 
 const HAS_HEADERS: u32 = 1 << 31;
@@ -62,23 +64,35 @@ pub(super) fn block_header(block: u64) -> ([u8; BLOCK_HEADER_BYTES], u32) {
 pub(super) fn push(out: &mut Vec<u8>, block: u64, chain: &mut u32, message: Message<'_>) {
     let Message { seq, time_ns, subject, headers, payload } = message;
     let length = encoded_length(subject.len(), headers.len(), payload.len());
-    let at = out.len();
-    out.reserve(length);
     let flag = if headers.is_empty() { 0 } else { HAS_HEADERS };
-    out.extend_from_slice(&(length as u32 | flag).to_le_bytes());
-    out.extend_from_slice(&seq.to_le_bytes());
-    out.extend_from_slice(&time_ns.to_le_bytes());
-    out.extend_from_slice(&(subject.len() as u16).to_le_bytes());
+    let length_field = (length as u32 | flag).to_le_bytes();
+    let seq = seq.to_le_bytes();
+    let time = time_ns.to_le_bytes();
+    let subject_length = (subject.len() as u16).to_le_bytes();
+    let headers_length = (headers.len() as u32).to_le_bytes();
+    let headers_length: &[u8] = if headers.is_empty() { &[] } else { &headers_length };
+    // Reading the bytes back from `out` would wait until they have all reached the cache.
+    let parts = [&length_field, &seq[..], &time, &subject_length, subject, headers_length, headers, payload];
+    let checksum = append_parts(block as u32, &parts);
+    *chain = next_chain(*chain, checksum);
+    out.reserve(length);
+    out.extend_from_slice(&length_field);
+    out.extend_from_slice(&seq);
+    out.extend_from_slice(&time);
+    out.extend_from_slice(&subject_length);
     out.extend_from_slice(subject);
     if !headers.is_empty() {
-        out.extend_from_slice(&(headers.len() as u32).to_le_bytes());
+        out.extend_from_slice(headers_length);
         out.extend_from_slice(headers);
     }
     out.extend_from_slice(payload);
-    let checksum = crc32c::crc32c_append(block as u32, out.get(at..).unwrap_or(&[]));
-    *chain = crc32c::crc32c_append(*chain, &checksum.to_le_bytes());
     out.extend_from_slice(&checksum.to_le_bytes());
     out.extend_from_slice(&chain.to_le_bytes());
+}
+
+#[inline]
+fn next_chain(previous: u32, checksum: u32) -> u32 {
+    append_parts(previous, &[&checksum.to_le_bytes()])
 }
 
 /// Returns a message as a record that belongs to no block, for [`read`].
@@ -92,7 +106,7 @@ pub(super) fn encode(message: Message<'_>) -> Vec<u8> {
 pub(super) fn rechain(bytes: &mut [u8]) {
     let Some((rest, chain)) = bytes.split_last_chunk_mut::<4>() else { return };
     if let Some((previous, checksum)) = rest.first_chunk().zip(rest.last_chunk::<4>()) {
-        *chain = crc32c::crc32c_append(u32::from_le_bytes(*previous), checksum).to_le_bytes();
+        *chain = next_chain(u32::from_le_bytes(*previous), u32::from_le_bytes(*checksum)).to_le_bytes();
     }
 }
 
@@ -129,8 +143,8 @@ pub(super) fn verify(bytes: &[u8], block: u64) -> Option<Message<'_>> {
         record.split_at_checked(record.len().checked_sub(TRAILER_BYTES)?).map(|(b, t)| (b, Reader(t)))?;
     let (checksum, chain) = (trailer.u32()?, trailer.u32()?);
     let is_valid = length(record) == record.len()
-        && crc32c::crc32c_append(block as u32, body) == checksum
-        && crc32c::crc32c_append(prev_chain, &checksum.to_le_bytes()) == chain;
+        && append_parts(block as u32, &[body]) == checksum
+        && next_chain(prev_chain, checksum) == chain;
     is_valid.then(|| read(record)).flatten()
 }
 

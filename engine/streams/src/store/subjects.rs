@@ -49,6 +49,8 @@ pub(super) struct Subjects {
     free: Vec<SubjectId>,
     released: Vec<SubjectId>,
     hash: SeededState,
+    /// The subject of the last message, while it is in use. A run of publishes often has one subject.
+    last_interned: Option<SubjectId>,
     /// Incremented when IDs are recycled.
     pub(super) epoch: u64,
 }
@@ -65,6 +67,7 @@ impl Subjects {
             free: Vec::new(),
             released: Vec::new(),
             hash: seeded_state(seed),
+            last_interned: None,
             epoch: 0,
         }
     }
@@ -99,7 +102,12 @@ impl Subjects {
 
     #[inline]
     pub(super) fn find(&self, name: &[u8]) -> Option<SubjectId> {
-        self.find_hashed(self.hash.hash_one(name) as u32, name)
+        self.find_last_interned(name).or_else(|| self.find_hashed(self.hash.hash_one(name) as u32, name))
+    }
+
+    #[inline]
+    fn find_last_interned(&self, name: &[u8]) -> Option<SubjectId> {
+        self.last_interned.filter(|&id| self.names.name(id) == name)
     }
 
     #[inline]
@@ -110,11 +118,16 @@ impl Subjects {
     /// Returns a subject's ID, assigning one if needed.
     #[inline]
     pub(super) fn intern(&mut self, name: &[u8]) -> SubjectId {
+        if let Some(id) = self.find_last_interned(name) {
+            return id;
+        }
         let short_hash = self.hash.hash_one(name) as u32;
-        match self.find_hashed(short_hash, name) {
+        let id = match self.find_hashed(short_hash, name) {
             Some(id) => id,
             None => self.add(short_hash, name),
-        }
+        };
+        self.last_interned = Some(id);
+        id
     }
 
     fn add(&mut self, short_hash: u32, name: &[u8]) -> SubjectId {
@@ -166,6 +179,7 @@ impl Subjects {
     pub(super) fn release(&mut self, id: SubjectId) {
         let short_hash = self.hash.hash_one(self.names.name(id)) as u32;
         if self.ids.remove(short_hash, id) {
+            self.last_interned.take_if(|last| *last == id);
             *self.token_counts.of(self.names.name(id)) -= 1;
             self.order.remove(id, &self.names);
             self.names.release(id);
@@ -241,6 +255,7 @@ impl Subjects {
     pub(super) fn clear(&mut self) {
         (self.order, self.names, self.token_counts, self.free, self.released) = Default::default();
         self.ids = SubjectTable::with_capacity(0);
+        self.last_interned = None;
         self.epoch += 1;
     }
 }

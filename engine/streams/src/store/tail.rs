@@ -81,9 +81,9 @@ impl Tail {
 
     /// Returns whether `message` is the next planned record. If it is not, the plan is abandoned.
     #[inline]
-    pub(super) fn expects(&mut self, message: Message<'_>) -> bool {
+    pub(super) fn expects(&mut self, message: &Message<'_>) -> bool {
         let Some(plan) = &self.plan else { return false };
-        let is_expected = plan.sources.is_next(&self.bytes, plan.next, message);
+        let is_expected = plan.sources.is_next(&self.bytes, plan.next, *message);
         if !is_expected {
             self.abandon_plan();
         }

@@ -10,7 +10,7 @@ use super::log_progress::PartialDigest;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::{ApiError, Effects};
-use crate::consumer::InitialSearch;
+use crate::consumer::{expanded_bytes, InitialSearch};
 use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind, RECORD_HEADER_BYTES};
@@ -141,6 +141,7 @@ impl<B: BlockStorage> Stream<B> {
         let ctx = &mut env.context(out);
         // What the dry run of a trace could not read has changed nothing.
         contents.store_mut().unpin();
+        let run = publisher.begin_run(ctx);
         let mut messages = InboundMessages::new(&body[cursor.publish_bytes..]);
         while let Some(message) = messages.next() {
             ingest.continue_pending(step, contents, ctx)?;
@@ -149,7 +150,7 @@ impl<B: BlockStorage> Stream<B> {
             let offset = cursor.record_bytes + cursor.publish_bytes;
             let before_seq = contents.store().totals().last_seq;
             if !numbering.was_refused(offset) {
-                publisher.publish(&message, ingest, contents, ctx);
+                publisher.publish(run, &message, ingest, contents, ctx);
             }
             numbering.on_published(&message, offset, before_seq, contents.store_mut());
             *has_diverged |= !contents.store_mut().unpin();
@@ -320,7 +321,7 @@ impl<B: BlockStorage> Stream<B> {
                 RecordKind::Tier => {}
             }
         }
-        if out.propose.len() > REFUSED_BYTES_MAX {
+        if expanded_bytes(&out.propose) > REFUSED_BYTES_MAX {
             self.leader.set_record_backlog(true);
         }
     }

@@ -5,7 +5,7 @@ use natsfleet_core::role_link::stream_input;
 use super::Stream;
 use crate::api::{Effects, Note};
 use crate::consumer::Ending;
-use crate::entry::InboundMessage;
+use crate::entry::{InboundMessage, InboundMessages};
 use crate::query::Freshness;
 use crate::retention::Loading;
 use crate::store::{BlockStorage, Unfinished};
@@ -150,6 +150,26 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.consumers_mut().end_requests(why, self.env.setup().account, out);
     }
 
+    /// Like [`Stream::handle_inbound`], for consecutive intake records of one kind.
+    pub fn handle_run(&mut self, kind: InboundKind, run: &[u8], now_ns: i64, out: &mut Effects) {
+        let messages = InboundMessages::new(run);
+        if kind == InboundKind::Ack {
+            return self.handle_acks(messages, now_ns, out);
+        }
+        for message in messages {
+            self.handle_inbound(kind, message, now_ns, out);
+        }
+    }
+
+    fn handle_acks<'a>(&mut self, acks: impl Iterator<Item = InboundMessage<'a>>, now_ns: i64, out: &mut Effects) {
+        // With a backlog, the client gets no confirmation, and the message is redelivered.
+        if self.env.is_leader() && !self.leader.has_record_backlog() {
+            let ctx = &mut self.env.context(out);
+            let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
+            consumers.handle_acks(acks, &mut ctx);
+        }
+    }
+
     /// Handles a message on a stream or consumer subscription. Followers handle only direct gets, interest and pauses.
     pub fn handle_inbound(&mut self, kind: InboundKind, message: InboundMessage<'_>, now_ns: i64, out: &mut Effects) {
         let is_leader = self.env.is_leader();
@@ -166,9 +186,7 @@ impl<B: BlockStorage> Stream<B> {
             InboundKind::Pause => self.leader.paused = message.payload == [1],
             _ if !is_leader => {}
             InboundKind::DeadLetter => self.dead_letters.receive(message.payload, ctx.out),
-            // The client gets no confirmation, and the message is redelivered.
-            InboundKind::Ack if self.leader.has_record_backlog() => {}
-            InboundKind::Ack => consumers.handle_ack(&message, &mut consumer_ctx),
+            InboundKind::Ack => self.handle_acks(std::iter::once(message), now_ns, out),
             InboundKind::Pull => consumers.handle_pull(&message, &mut consumer_ctx),
             InboundKind::FlowControl => consumers.handle_flow_control(&message, &mut consumer_ctx),
             InboundKind::Undelivered => consumers.handle_undelivered(&message, &mut consumer_ctx),

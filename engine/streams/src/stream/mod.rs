@@ -5,7 +5,7 @@
 //!
 //! The caller must:
 //! - Put publishes into an entry unchanged ([`crate::entry::EntryBuilder::push_publishes`]), pass other input to
-//!   [`Stream::handle_inbound`], and add [`Effects::propose`] to the next entry.
+//!   [`Stream::handle_run`], and add [`Effects::propose`] to the next entry.
 //! - Put the records of [`Stream::prepare_publishes`] before the publishes, and propose [`Stream::due_schedules`].
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
@@ -62,6 +62,7 @@ pub use crate::api::{
     Storage, StreamConfig, StreamSetup, TransformConfig, WallClock, CLOCK_STEP_NS,
 };
 pub use crate::api::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
+pub use crate::consumer::expanded_bytes;
 pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};
 pub use crate::publish::{BatchLimits, OpenBatches};
 pub use block_plans::PlanLimits;

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::command_records::CommandRecord;
 use super::Stream;
 use crate::api::Retention;
-use crate::consumer::AckRecord;
+use crate::consumer::{AckRecord, AckRuns};
 use crate::encoding::binary::Reader;
 use crate::entry::{records_of, InboundMessage, InboundMessages, RecordKind, Records};
 use crate::raft::SyncRule;
@@ -102,7 +102,8 @@ impl<B: BlockStorage> Stream<B> {
     /// Deliveries without an ack have waited already, and the next leader accepts acks only for those that are in the log.
     pub fn can_delay(&self, proposed: &[u8]) -> bool {
         let is_unconfirmed = |mut rest: Reader<'_>| {
-            rest.u32().and_then(|_| AckRecord::read(&mut rest)).is_some_and(|ack| ack.reply.is_empty())
+            rest.u32().is_some()
+                && (AckRuns::read(rest).is_some() || AckRecord::read(&mut rest).is_some_and(|ack| ack.reply.is_empty()))
         };
         !(self.leader.transferring || self.contents.consumers().has_ordered())
             && (proposed.is_empty() || Records(Reader(proposed)).any(|(kind, _)| kind == RecordKind::Ack))

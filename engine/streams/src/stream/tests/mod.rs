@@ -22,6 +22,7 @@ mod page_files;
 mod publish_formats;
 mod refused_entries;
 mod retention;
+mod runs;
 mod schedules;
 mod shapes;
 mod sourcing;
