@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from bench.comparison import features
 from bench.comparison.topologies import Topology
 
 # The load generator's loads, `startup`, and the kinds of workload in `bench.jetstream`.
@@ -24,6 +25,7 @@ Kind = Literal[
     "startup",
     "api",
     "cli",
+    "go",
     "backlog",
     "memory",
     "mqtt",
@@ -187,6 +189,7 @@ def all_cases() -> tuple[Case, ...]:
         *_stream_cases(),
         *_mqtt_cases(),
         *_workload_cases(),
+        *_feature_cases(),
     )
 
 
@@ -315,6 +318,24 @@ def _workload_cases() -> tuple[Case, ...]:
         )
         for replication, topology, _ in _REPLICAS
         for family, workload, kind, disk_limit in _WORKLOADS
+    )
+
+
+def _feature_cases() -> tuple[Case, ...]:
+    """Return the cases of `features`. Each group's template has the start of their names."""
+    go = Case(name="go-r1", kind="go", sync="default")
+    groups = (
+        (replace(go, name="bench-r1", kind="cli"), features.NATS_BENCH),
+        (go, features.GO_CLIENT),
+        (replace(go, name="go-r3", topology="three"), features.REPLICATED),
+        (replace(go, name="tls-r1", transport="tls"), features.BASIC),
+        (replace(go, name="ws-r1", transport="ws"), features.BASIC),
+        (replace(go, name="aes-r1", cipher="aes"), features.BASIC),
+    )
+    return tuple(
+        replace(template, name=f"{template.name}-{feature.workload}", workload=feature.workload)
+        for template, group in groups
+        for feature in group
     )
 
 

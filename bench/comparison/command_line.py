@@ -91,6 +91,8 @@ def _prepare(options: argparse.Namespace, cases: Sequence[Case], directory: Path
     ours = tuple(shlex.split(options.ours)) if options.ours else prerequisites.our_command()
     if any(case.kind == "cli" for case in cases):
         prerequisites.find_nats_cli()
+    if any(case.kind == "go" for case in cases):
+        prerequisites.build_go_client()
     certificate = _certificate(directory) if any(case.transport == "tls" for case in cases) else None
     launch = partial(LaunchSpec, directory=directory, certificate=certificate, round_trip_ms=options.round_trip)
     comparison = Comparison(

@@ -22,6 +22,7 @@ _RATIOS: Mapping[Kind, Mapping[str, str]] = {
     "deliver": _RATE,
     "api": _RATE_AND_LATENCY,
     "cli": _RATE_AND_LATENCY,
+    "go": _RATE,
     "backlog": {
         **_RATE,
         "live_p50_us": "live_p50_ratio",
@@ -73,6 +74,8 @@ def extract_metrics(run: Mapping[str, Any]) -> dict[str, float]:
         "server_busy": run["server_cpu_s"] / run["seconds"],
         "others_busy": run["others_cpu_s"] / run["seconds"],
     }
+    if "busiest_thread_cpu_s" in run:
+        result["busiest_thread_us"] = run["busiest_thread_cpu_s"] / messages * 1e6
     if "server_wake_ups" in run:
         result["wake_ups"] = run["server_wake_ups"] / messages
     for name in (
@@ -101,12 +104,16 @@ def build_row(case: Case, *, ours: ServerResults, theirs: ServerResults) -> dict
     """Build a case's row: the ratios and the absolute metrics of both servers.
 
     Every row has `throughput_ratio` and `cpu_ratio`, which are None if not applicable. For `storm`, throughput is the
-    connection rate.
+    connection rate. `busiest_thread_ratio` compares our busiest thread with all of theirs, because Go moves its work
+    between threads.
     """
     medians = {"ours": ours.medians(), "theirs": theirs.medians()}
     row: dict[str, Any] = {"case": case.name, "throughput_ratio": None, "cpu_ratio": None}
     for metric, name in _RATIOS[case.kind].items():
         row[name] = ratio(medians["ours"].get(metric), medians["theirs"].get(metric))
+    row["busiest_thread_ratio"] = ratio(
+        medians["ours"].get("busiest_thread_us"), medians["theirs"].get("cpu_s_per_million")
+    )
     if case.kind == "storm":
         row["throughput_ratio"] = row["connection_rate_ratio"]
     for label, side in (("ours", ours), ("theirs", theirs)):

@@ -8,7 +8,8 @@ from typing import Any
 from bench.comparison.results import background_load, limited_by_generator
 
 _SIDES = f"{'ours':>10}{'theirs':>10}{'ratio':>8}"
-HEADER = f"{'case':<31}{_SIDES}   {_SIDES} CPU per message   other, ours / theirs"
+_TITLES = f"{'':<31}{'per second':>28}{'CPU per message':>31}{'our thread':>19}"
+HEADER = f"{_TITLES}\n{'case':<31}{_SIDES}   {_SIDES}{'busiest':>11}{'ratio':>8}   other, ours / theirs"
 
 _EXTRA_METRICS = (
     ("p50_us", "p50_ratio", "p50", "us"),
@@ -27,12 +28,13 @@ _EXTRA_METRICS = (
 
 
 def format_row(row: Mapping[str, Any]) -> str:
-    """Format both rates and their ratio, both CPU costs and their ratio, and any other metrics."""
+    """Format both rates and their ratio, both CPU costs and their ratio, our busiest thread's, and any other metrics."""
     ours, theirs = row["ours"], row["theirs"]
     rates = [format_rate(side.get("per_second")) for side in (ours, theirs)]
     cpu = [_format_cpu(side.get("cpu_s_per_million")) for side in (ours, theirs)]
     columns = [*rates, _format_ratio(row["throughput_ratio"]), *cpu, _format_ratio(row["cpu_ratio"])]
-    widths = (10, 10, 8, 13, 10, 8)
+    columns += [_format_cpu(ours.get("busiest_thread_us")), _format_ratio(row["busiest_thread_ratio"])]
+    widths = (10, 10, 8, 13, 10, 8, 11, 8)
     extras = [
         f"{label} {_format_number(ours.get(metric))} / {_format_number(theirs.get(metric))} "
         f"{unit} = {_format_ratio(row[name])}"
@@ -46,7 +48,7 @@ def format_row(row: Mapping[str, Any]) -> str:
     if (others := background_load(row)) is not None:
         extras.append(f"noisy: other processes used {others:.1f} cores")
     line = "".join(f"{column:>{width}}" for column, width in zip(columns, widths, strict=True))
-    return f"{row['case']:<31}{line}{'':<19}{', '.join(extras)}".rstrip()
+    return f"{row['case']:<31}{line}   {', '.join(extras)}".rstrip()
 
 
 def format_errors(row: Mapping[str, Any]) -> list[str]:

@@ -7,12 +7,14 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from bench.comparison import features
 from bench.comparison.cases import Case
 from bench.comparison.results import ServerResults, build_row
 from bench.comparison.rounds import Comparison, RoundFailedError
 from bench.jetstream import api_workloads, backlog, nats_cli, operations
 from bench.jetstream.api_workloads import RepeatedRequest
 from bench.jetstream.deployment import FAILURES, Deployment
+from bench.jetstream.go_client import GoLoad
 from bench.jetstream.workload import Setting, Workload
 from bench.kit.process_table import busy_cores
 from bench.kit.servers import LaunchSpec
@@ -56,6 +58,8 @@ WORKLOADS: Mapping[str, Workload] = {
     "cold-backlog": backlog.ColdRead(),
     "node": Idle(),
     "monitored": Idle(),
+    **{feature.workload: nats_cli.build_workload(feature) for feature in features.NATS_BENCH},
+    **{feature.workload: GoLoad(feature) for feature in features.GO_CLIENT},
 }
 
 
@@ -115,7 +119,12 @@ class _Side:
         workload, unprepared = WORKLOADS[case.workload], number == 0 or self._deployment is None
         if self._deployment is None:
             started = Deployment(
-                self._launch, generator=self._comparison.generator, replicas=case.replicas, monitored=case.monitored
+                self._launch,
+                generator=self._comparison.generator,
+                replicas=case.replicas,
+                monitored=case.monitored,
+                transport=case.transport,
+                cipher=case.cipher,
             )
             self._deployment = self._stack.enter_context(started)
         deployment = self._deployment

@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from bench.comparison.cases import Transport
 from bench.comparison.rounds import RoundFailedError, run_generator, wait_quiet
-from bench.comparison.topologies import Node, build_cluster
+from bench.comparison.topologies import HOST, Node, build_cluster
 from bench.kit import process_table
 from bench.kit.api_client import ApiClient, ApiError
 from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, fetch_page, free_port
@@ -30,7 +31,7 @@ class Deployment:
     """`nodes` servers at their defaults, or else `replicas`, in a directory of their own. Use as a context manager.
 
     `config` is added to each server's configuration. With `monitored`, each has an HTTP port. Only `generate` needs
-    the `generator`.
+    the `generator`. A `transport` is offered beside plain TCP, and `url` leads to it.
     """
 
     def __init__(
@@ -42,27 +43,41 @@ class Deployment:
         nodes: int = 0,
         config: str = "",
         monitored: bool = False,
+        transport: Transport = "tcp",
+        cipher: str = "",
     ) -> None:
         self.replicas = replicas
         self.servers: list[Server] = []
+        self.is_natsfleet = launch.label == "ours"
+        self.certificate = launch.certificate if transport == "tls" else None
         self._generator = generator
+        self._websocket_ports: list[int] = []
         self._http_ports: list[int] = []
         with contextlib.ExitStack() as stack:
             self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=launch.directory)))
             self.store = self.directory / "store"
             launch = dataclasses.replace(launch, directory=self.directory)
-            storage = StorageSpec(directory=self.store, sync="default")
+            storage = StorageSpec(directory=self.store, sync="default", cipher=cipher)
             for node in build_cluster(free_port, nodes or replicas) if replicas > 1 else (Node(number=0),):
                 if monitored:
                     self._http_ports.append(free_port())
                     node = dataclasses.replace(node, flags=(*node.flags, "-m", str(self._http_ports[-1])))
-                self.servers.append(Server(launch, "tcp", node=node, storage=storage, config=config))
+                listener = self._configure_listener(transport)
+                self.servers.append(Server(launch, "tcp", node=node, storage=storage, config=listener + config))
                 # The data is discarded, and a clean shutdown with many streams takes long.
                 stack.callback(self.servers[-1].kill)
             for number in range(len(self.servers)):
                 with self.client(number) as client:
                     client.request_until_accepted("INFO", attempt_s=_READY_ATTEMPT_S)
             self._cleanup = stack.pop_all()
+
+    def _configure_listener(self, transport: Transport) -> str:
+        if transport == "ws":
+            self._websocket_ports.append(free_port())
+            return f'websocket {{ host: "{HOST}", port: {self._websocket_ports[-1]}, no_tls: true }}\n'
+        if (files := self.certificate) is not None:
+            return f'tls {{ cert_file: "{files.certificate}", key_file: "{files.key}" }}\nallow_non_tls: true\n'
+        return ""
 
     def __enter__(self) -> Deployment:
         return self
@@ -73,6 +88,13 @@ class Deployment:
     def server(self, number: int) -> Server:
         """Return server `number`, counting round-robin."""
         return self.servers[number % len(self.servers)]
+
+    def url(self, number: int) -> str:
+        """Return the URL of a server, with the deployment's transport."""
+        if self._websocket_ports:
+            return f"ws://{HOST}:{self._websocket_ports[number % len(self.servers)]}"
+        scheme = "nats" if self.certificate is None else "tls"
+        return f"{scheme}://{self.server(number).address}"
 
     def client(self, number: int = 0, *, user: str = "") -> ApiClient:
         """Connect to a server."""
@@ -87,6 +109,10 @@ class Deployment:
         """Create a file stream with `replicas` replicas."""
         config = {"name": name, "subjects": [subject], "num_replicas": self.replicas, **settings}
         self.call(f"STREAM.CREATE.{name}", json.dumps(config), user=user)
+
+    def wait_for_all_servers(self) -> None:
+        """Wait until a stream can be placed on every server, because the official clients do not retry."""
+        self.create_stream("READY", "ready")
 
     def generate(self, load: Sequence[str], *, server: int = 0) -> Mapping[str, Any]:
         """Run the load generator against a server and return its report."""

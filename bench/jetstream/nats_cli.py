@@ -7,15 +7,14 @@ import os
 import resource
 import statistics
 import subprocess
-import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from bench.comparison.results import extract_metrics
+from bench.comparison.features import Feature
 from bench.comparison.rounds import RoundFailedError
 from bench.jetstream.deployment import Deployment
-from bench.jetstream.workload import Setting
-from bench.kit import process_table
+from bench.jetstream.tool_meter import ToolMeter, ToolRun
+from bench.jetstream.workload import Setting, Workload
 from bench.kit.prerequisites import find_nats_cli
 
 MEBIBYTE = 1024 * 1024
@@ -24,53 +23,30 @@ _WARMUP_MESSAGES = 200
 _KEYS_READ = 1_000
 _OBJECT_MEBIBYTES_PER_SECOND = 160
 _OBJECTS = "objects"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ToolRun:
-    """The duration of one run of the tool and the CPU time that it took."""
-
-    seconds: float
-    server_cpu_s: float
-    server_wake_ups: int
-    tool_cpu_s: float
-    others_cpu_s: float
-
-    def metrics(self, operations: int, **measured: float) -> dict[str, float]:
-        """Return the metrics that the load generator would have reported for this run."""
-        report = {
-            "messages": operations,
-            "seconds": self.seconds,
-            "server_cpu_s": self.server_cpu_s,
-            "server_wake_ups": self.server_wake_ups,
-            "generator_cpu_s": self.tool_cpu_s,
-            "others_cpu_s": self.others_cpu_s,
-        }
-        return {**extract_metrics(report), **measured}
+# By the load of a feature: the mode of `nats bench js pub`, and its further options.
+_PUBLISHES: Mapping[str, tuple[str, tuple[str, ...]]] = {
+    "pub-subjects": ("async", ("--multisubject",)),
+    "pub-ids": ("async", ("--dedup",)),
+    "pub-atomic": ("atomic", ("--batch", "100")),
+    "pub-fast": ("fast", ()),
+}
 
 
 def run_tool(deployment: Deployment, arguments: Sequence[str], *, server: int = 0) -> ToolRun:
     """Run `nats` without the user's contexts and environment. Raise RoundFailedError if it fails."""
     command = [str(find_nats_cli()), "--server", deployment.server(server).address, "--timeout", "30s", *arguments]
-    pids, environment = deployment.processes(), {"HOME": str(deployment.directory)}
-    wake_ups = process_table.count_wake_ups(pids)
-    server_s, tool_s, machine_s = process_table.cpu_seconds(pids), _children_cpu_s(), process_table.machine_seconds()
-    begin = time.monotonic()
+    environment = {"HOME": str(deployment.directory)}
+    meter = ToolMeter(deployment.processes(), _children_cpu_s)
     try:
         done = subprocess.run(
             command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, timeout=_RUN_SECONDS_MAX
         )
     except subprocess.TimeoutExpired:
         raise RoundFailedError(f"nats did not finish within {_RUN_SECONDS_MAX:.0f} s") from None
-    seconds = time.monotonic() - begin
+    run = meter.finish()
     if done.returncode != 0:
         raise RoundFailedError(f"nats {' '.join(arguments)}: {done.stderr.decode(errors='replace').strip()[-500:]}")
-    server_s, tool_s = process_table.cpu_seconds(pids) - server_s, _children_cpu_s() - tool_s
-    others_s = max(process_table.machine_seconds() - machine_s - server_s - tool_s, 0.0)
-    wake_ups = max(process_table.count_wake_ups(pids) - wake_ups, 0)
-    return ToolRun(
-        seconds=seconds, server_cpu_s=server_s, server_wake_ups=wake_ups, tool_cpu_s=tool_s, others_cpu_s=others_s
-    )
+    return run
 
 
 def _children_cpu_s() -> float:
@@ -83,11 +59,12 @@ def parse_bench_csv(text: str, messages: int) -> dict[str, float]:
     clients = list(csv.DictReader(text.splitlines()))
     if not clients:
         raise RoundFailedError(f"nats bench reported no clients: {text!r}")
-    return {
-        "per_second": messages / max(float(client["DurationSecs"]) for client in clients),
-        "p50_us": statistics.median(float(client["P50LatencyMicroSecs"]) for client in clients),
-        "p99_us": statistics.median(float(client["P99LatencyMicroSecs"]) for client in clients),
-    }
+    metrics = {"per_second": messages / max(float(client["DurationSecs"]) for client in clients)}
+    # Consumers report no latencies.
+    if "P50LatencyMicroSecs" in clients[0]:
+        metrics["p50_us"] = statistics.median(float(client["P50LatencyMicroSecs"]) for client in clients)
+        metrics["p99_us"] = statistics.median(float(client["P99LatencyMicroSecs"]) for client in clients)
+    return metrics
 
 
 def _bench(setting: Setting, arguments: Sequence[str], *, messages: int, server: int = 0) -> dict[str, float]:
@@ -101,9 +78,10 @@ def _storage_options(deployment: Deployment) -> list[str]:
     return ["--replicas", str(deployment.replicas), "--maxbytes", "4GB"]
 
 
-def _wait_for_all_servers(deployment: Deployment) -> None:
-    """Wait until a stream can be placed on every server, because the tool does not retry."""
-    deployment.create_stream("READY", "ready")
+def _delete_bench_stream(deployment: Deployment) -> None:
+    """Remove what an earlier workload has left, if anything."""
+    with deployment.client() as client:
+        client.request("STREAM.DELETE.benchstream")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,9 +92,11 @@ class Publish:
     size: int
     typical_per_second: int
     clients: int = 1
+    options: tuple[str, ...] = ()
 
     def prepare(self, setting: Setting) -> None:
-        _wait_for_all_servers(setting.deployment)
+        setting.deployment.wait_for_all_servers()
+        _delete_bench_stream(setting.deployment)
         arguments = [*self._arguments(), "--create", *_storage_options(setting.deployment)]
         _bench(setting, arguments, messages=_WARMUP_MESSAGES)
         setting.deployment.call("STREAM.PURGE.benchstream")
@@ -126,13 +106,40 @@ class Publish:
         metrics = _bench(setting, self._arguments(), messages=messages, server=number)
         if (stored := deployment.call("STREAM.PURGE.benchstream")["purged"]) != messages:
             raise RoundFailedError(f"the stream had {stored} of {messages} messages", lost=max(messages - stored, 0))
-        if self.mode == "async":
+        if self.mode != "sync":
             # The tool's latencies are those of whole batches.
             del metrics["p50_us"], metrics["p99_us"]
         return {**metrics, "stored_bytes_per_second": metrics["per_second"] * self.size * deployment.replicas}
 
     def _arguments(self) -> list[str]:
-        return ["js", "pub", self.mode, "cli", "--size", str(self.size), "--clients", str(self.clients)]
+        return ["js", "pub", self.mode, "cli", "--size", str(self.size), "--clients", str(self.clients), *self.options]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Consume:
+    """`nats bench js consume` of stored messages, each of which it acknowledges. Every round has a new consumer."""
+
+    size: int
+    typical_per_second: int
+
+    def prepare(self, setting: Setting) -> None:
+        setting.deployment.wait_for_all_servers()
+        _delete_bench_stream(setting.deployment)
+        arguments = ["js", "pub", "async", "cli", "--size", str(self.size), "--create"]
+        arguments += _storage_options(setting.deployment)
+        _bench(setting, arguments, messages=setting.count(self.typical_per_second))
+
+    def measure(self, setting: Setting, number: int) -> dict[str, float]:
+        arguments = ["js", "consume", "--size", str(self.size)]
+        return _bench(setting, arguments, messages=setting.count(self.typical_per_second), server=number)
+
+
+def build_workload(feature: Feature) -> Workload:
+    """Return the workload for a feature that `nats bench` times."""
+    if feature.load == "pull":
+        return Consume(size=feature.size, typical_per_second=feature.per_second)
+    mode, options = _PUBLISHES[feature.load]
+    return Publish(mode=mode, size=feature.size, typical_per_second=feature.per_second, options=options)
 
 
 def _put_keys(setting: Setting, *, messages: int, server: int = 0) -> dict[str, float]:
@@ -144,7 +151,7 @@ class PutKeys:
     """`nats bench kv put` with 16 clients, into an empty bucket."""
 
     def prepare(self, setting: Setting) -> None:
-        _wait_for_all_servers(setting.deployment)
+        setting.deployment.wait_for_all_servers()
         _put_keys(setting, messages=_WARMUP_MESSAGES)
         setting.deployment.call("STREAM.PURGE.KV_benchbucket")
 
@@ -158,7 +165,7 @@ class GetKeys:
     """`nats bench kv get` with one client, of random keys among 1,000."""
 
     def prepare(self, setting: Setting) -> None:
-        _wait_for_all_servers(setting.deployment)
+        setting.deployment.wait_for_all_servers()
         _put_keys(setting, messages=_KEYS_READ)
 
     def measure(self, setting: Setting, number: int) -> dict[str, float]:
@@ -174,7 +181,7 @@ class TransferObject:
 
     def prepare(self, setting: Setting) -> None:
         deployment = setting.deployment
-        _wait_for_all_servers(deployment)
+        deployment.wait_for_all_servers()
         run_tool(deployment, ["object", "add", _OBJECTS, "--replicas", str(deployment.replicas)])
         with (deployment.directory / "object").open("wb") as file:
             for _ in range(setting.count(_OBJECT_MEBIBYTES_PER_SECOND)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import shutil
 import subprocess
@@ -14,6 +15,7 @@ NATS_SERVER_RELEASE = "2.15."
 _LOADGEN_SOURCES = REPOSITORY / "bench" / "loadgen"
 _TARGET = REPOSITORY / "engine" / "target"
 _LOADGEN = _TARGET / "release" / "natsfleet-loadgen"
+_GO_CLIENT = _TARGET / "bench-go-client"
 
 
 class MissingPrerequisiteError(Exception):
@@ -90,6 +92,18 @@ def load_generator() -> Path:
         raise MissingPrerequisiteError("the load generator could not be built; cargo's messages are above")
     os.utime(_LOADGEN)
     return _LOADGEN
+
+
+@functools.cache
+def build_go_client() -> Path:
+    """Return the path of the program in `bench/go_client`, after Go has brought it up to date."""
+    go = shutil.which("go")
+    if go is None:
+        raise MissingPrerequisiteError("the cases that use nats.go need Go, and `go` is not on PATH")
+    built = subprocess.run([go, "build", "-C", REPOSITORY / "bench" / "go_client", "-o", _GO_CLIENT], check=False)
+    if built.returncode != 0:
+        raise MissingPrerequisiteError("bench/go_client could not be built; Go's messages are above")
+    return _GO_CLIENT
 
 
 def is_stale(target: Path, sources: list[Path]) -> bool:

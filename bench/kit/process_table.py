@@ -83,6 +83,16 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return total
 
 
+def cpu_seconds_by_thread(pids: Iterable[int]) -> dict[Path, float]:
+    """Return the CPU time of each running thread of the processes, by its directory in /proc."""
+    seconds = {}
+    for pid in pids:
+        for schedstat in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+            with contextlib.suppress(OSError):  # the thread has exited
+                seconds[schedstat.parent] = int(schedstat.read_text().split()[0]) / 1e9
+    return seconds
+
+
 def count_wake_ups(pids: Iterable[int]) -> int:
     """Return how often the running threads of the processes have gone to sleep, each of which takes a wake-up."""
     total = 0

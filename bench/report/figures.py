@@ -16,6 +16,7 @@ class Side(Struct, frozen=True, kw_only=True):
 
     per_second: float | None = None
     cpu_s_per_million: float | None = None
+    busiest_thread_us: float | None = None
     p50_us: float | None = None
     memory_mib: float | None = None
     bytes_per_connection: float | None = None
@@ -50,18 +51,31 @@ class Figure(Struct, frozen=True):
 
     read: Callable[[Side], float | None]
     unit: str
+    read_theirs: Callable[[Side], float | None] | None = None
+    """What nats-server's value is, if it is another quantity."""
 
     def ratio(self, result: Result) -> float | None:
         """Return natsfleet's value over nats-server's."""
-        return ratio(self.read(result.ours), self.read(result.theirs))
+        return ratio(self.read(result.ours), self._read_theirs(result))
 
     def format_ratio(self, result: Result) -> str:
         """Format `ratio`."""
         return MISSING if (value := self.ratio(result)) is None else format_figure(value)
 
-    def format_value(self, side: Side) -> str:
-        """Format one server's value with its unit."""
-        if (value := self.read(side)) is None:
+    def format_ours(self, result: Result) -> str:
+        """Format natsfleet's value with its unit."""
+        return self._format_value(self.read(result.ours))
+
+    def format_theirs(self, result: Result) -> str:
+        """Format nats-server's value with its unit."""
+        return self._format_value(self._read_theirs(result))
+
+    def _read_theirs(self, result: Result) -> float | None:
+        read = self.read_theirs or self.read
+        return read(result.theirs)
+
+    def _format_value(self, value: float | None) -> str:
+        if value is None:
             return MISSING
         return (format_rate(value) if self is RATE else format_figure(value)) + self.unit
 
@@ -73,6 +87,7 @@ IDLE_CPU = Figure(lambda side: side.idle_cpu_ms, " ms/s")
 FIGURES: Mapping[str, Figure] = {
     "rate": RATE,
     "CPU per operation": CPU,
+    "busiest thread": Figure(lambda side: side.busiest_thread_us, " µs", read_theirs=CPU.read),
     "median latency": Figure(lambda side: side.p50_us, " µs"),
     "memory": MEMORY,
     "memory per connection": Figure(lambda side: side.bytes_per_connection, " B"),

@@ -16,6 +16,7 @@ _VARIANTS: Mapping[str, str] = {
     "128 B": "128",
     "1 KiB": "1024",
     "8 KiB": "8192",
+    "16 KiB": "16384",
     "64 KiB": "65536",
     "R1": "r1",
     "R3": "r3",
@@ -84,7 +85,7 @@ def _format_cell(row: Mapping[str, str], heading: str, look_up: LookUp) -> str:
         return f"{RATE.format_ratio(result)}{result.marks} ({CPU.format_ratio(result)})"
     figure = FIGURES[row["Figure"]]
     return {
-        "natsfleet": figure.format_value(result.ours),
-        "nats-server": figure.format_value(result.theirs),
+        "natsfleet": figure.format_ours(result),
+        "nats-server": figure.format_theirs(result),
         "Ratio": figure.format_ratio(result) + result.marks,
     }[heading]

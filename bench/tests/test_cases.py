@@ -1,12 +1,15 @@
 """Benchmark case names and their generator arguments."""
 
 import itertools
+import re
 from pathlib import Path
 
 import pytest
 
 from bench.comparison.cases import CIPHERS, SIZES, STREAM_SIZES, STREAM_SYNCS, TOPOLOGY_SIZES, all_cases, select
+from bench.comparison.features import GO_CLIENT
 from bench.jetstream.comparison import WORKLOADS
+from bench.kit.prerequisites import REPOSITORY
 from bench.kit.servers import StorageSpec
 
 SHAPES = (
@@ -45,6 +48,16 @@ WORKLOAD_CASES = (
     "memory-{}-node",
     "memory-{}-monitored",
 )
+FEATURE_CASES = {
+    "bench-r1": "pub-subjects pub-ids pub-atomic pub-fast pull",
+    "go-r1": (
+        "publish consume headers message-ids ttl compression filters consumers work-queue dead-letters mirror sources "
+        "objects watches"
+    ),
+    "tls-r1": "publish consume",
+    "ws-r1": "publish consume",
+    "aes-r1": "publish consume",
+}
 
 
 def test_all_cases_are_listed_once() -> None:
@@ -66,6 +79,10 @@ def test_all_cases_are_listed_once() -> None:
     expected |= {f"mqtt-qos1-50x50-{mode}-128-{sync}" for mode in ("sync", "async") for sync in STREAM_SYNCS}
     expected |= {"stamped-pubsub-1x1-128", "stamped-subjects-10k-128"}
     expected |= {"mqtt-qos1-50-stream-128-default", "mqtt-sessions-10000", "mqtt-subscribes-2000"}
+    for group, loads in FEATURE_CASES.items():
+        expected |= {f"{group}-{load}-{size}" for load in loads.split() for size in (128, 16384)}
+    expected |= {f"go-r3-{load}-128" for load in ("message-ids", "work-queue", "mirror", "watches")}
+    expected.add("go-r1-counters")
     names = [case.name for case in all_cases()]
     assert set(names) == expected
     assert len(names) == len(expected)
@@ -73,6 +90,12 @@ def test_all_cases_are_listed_once() -> None:
 
 def test_every_workload_has_a_case_and_every_such_case_a_workload() -> None:
     assert {case.workload for case in all_cases()} - {""} == set(WORKLOADS)
+
+
+def test_go_client_has_exactly_the_loads_of_the_cases() -> None:
+    source = (REPOSITORY / "bench" / "go_client" / "main.go").read_text()
+    loads = re.findall(r'^\t"([a-z-]+)": ', source, re.MULTILINE)
+    assert set(loads) == {feature.load for feature in GO_CLIENT}
 
 
 def test_cases_that_share_servers_are_consecutive_and_have_one_topology() -> None:
@@ -104,14 +127,14 @@ def test_topology_matches_name() -> None:
 
 def test_sync_mode_matches_name() -> None:
     for case in all_cases():
-        uses_jetstream = case.name.startswith(("js-", "api-", "cli-", "kv-", "read-", "memory-", "mqtt-"))
+        uses_jetstream = case.name.startswith(("js-", "mqtt-")) or case.name.split("-")[1:2] in (["r1"], ["r3"])
         assert (case.sync is not None) == uses_jetstream
         assert (case.sync == "always") == case.name.endswith("-always")
 
 
 def test_cipher_matches_name() -> None:
     for case in all_cases():
-        assert case.cipher == (case.name.split("-")[1] if case.name.startswith(("js-aes", "js-chachapoly")) else "")
+        assert case.cipher == "".join(part for part in case.name.split("-") if part in CIPHERS)
     assert "cipher: aes" in StorageSpec(directory=Path("f"), sync="default", cipher="aes").config("ours")
 
 

@@ -35,6 +35,15 @@ def test_tables_keep_their_text_and_get_new_figures():
     )
 
 
+def test_busiest_thread_stands_beside_all_of_nats_server() -> None:
+    text = "| Case | Figure | natsfleet | nats-server | Ratio |\n|---|---|---|---|---|\n"
+    text += "| `storm` | busiest thread | old | old | old |\n"
+    ours = Side(cpu_s_per_million=2.0, busiest_thread_us=1.0)
+    theirs = Side(cpu_s_per_million=5.0, busiest_thread_us=3.0)
+    filled = page.fill_tables(text, lambda case: Result(case=case, ours=ours, theirs=theirs))
+    assert filled.endswith("| busiest thread | 1.00 µs | 5.00 µs | 0.20 |\n")
+
+
 def test_blocks_get_the_output_of_their_own_command():
     text = "<!-- run: python -m a -->\nold\n<!-- end -->\nProse.\n<!-- run: python -m b -->\n<!-- end -->\n"
     assert page.list_commands(text) == ["python -m a", "python -m b"]

@@ -55,6 +55,14 @@ def test_wake_ups_are_per_operation_and_shown_for_both_servers() -> None:
     assert "wake-ups 3.00 / 0.50" in format_row(build_row(case("request-1x1-16"), ours=ours, theirs=theirs))
 
 
+def test_our_busiest_thread_is_compared_with_all_of_theirs() -> None:
+    ours = side(extract_metrics({**FLOW_RUN, "busiest_thread_cpu_s": 0.5}))
+    theirs = side(extract_metrics({**FLOW_RUN, "server_cpu_s": 5.0, "busiest_thread_cpu_s": 1.0}))
+    row = build_row(case("js-pull-128"), ours=ours, theirs=theirs)
+    assert row["busiest_thread_ratio"] == 0.1
+    assert format_row(row).split()[4:] == ["0.500us", "2.500us", "0.20x", "0.250us", "0.10x"]
+
+
 def test_zero_messages_does_not_divide_by_zero() -> None:
     assert extract_metrics({**FLOW_RUN, "messages": 0})["cpu_s_per_million"] == 1e6
 

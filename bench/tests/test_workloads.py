@@ -1,6 +1,8 @@
 """Generator arguments, tool output and probe statistics of the JetStream workloads."""
 
 import json
+import os
+import time
 
 import pytest
 
@@ -8,6 +10,7 @@ from bench.comparison.rounds import RoundFailedError
 from bench.jetstream import operations
 from bench.jetstream.nats_cli import parse_bench_csv
 from bench.jetstream.probe import TIMEOUT_S, Latencies, summarize
+from bench.jetstream.tool_meter import ToolMeter
 
 CSV_HEADER = "#RunID,ClientID,MsgCount,DurationSecs,P50LatencyMicroSecs,P99LatencyMicroSecs\n"
 
@@ -41,6 +44,19 @@ def test_numbered_operation_has_no_placeholder() -> None:
 def test_bench_rate_runs_until_the_slowest_client_finishes() -> None:
     text = CSV_HEADER + "r,P0,9,1.0,10,100\nr,P1,9,2.0,20,900\nr,P2,9,0.5,90,200\n"
     assert parse_bench_csv(text, 3000) == {"per_second": 1500.0, "p50_us": 20.0, "p99_us": 200.0}
+
+
+def test_bench_of_a_consumer_has_no_latencies() -> None:
+    assert parse_bench_csv("#RunID,ClientID,DurationSecs\nr,S0,2.0\n", 3000) == {"per_second": 1500.0}
+
+
+def test_meter_finds_the_busiest_thread() -> None:
+    meter = ToolMeter([os.getpid()], lambda: 0.0)
+    end_s = time.thread_time() + 0.05
+    while time.thread_time() < end_s:
+        pass
+    run = meter.finish()
+    assert run.busiest_thread_cpu_s == pytest.approx(0.05, abs=0.02)
 
 
 def test_bench_without_clients_fails_the_round() -> None:

@@ -1,5 +1,7 @@
 //! CPU time and memory of the measured server and of the generator itself.
 
+use std::collections::HashMap;
+use std::path::PathBuf;
 use std::{fs, io};
 
 use crate::failure::{Failure, Result};
@@ -39,6 +41,39 @@ pub fn wake_ups(pids: &[u32]) -> Result<u64> {
         }
     }
     Ok(count)
+}
+
+/// The CPU time of each thread in nanoseconds, by its directory in `/proc`.
+pub struct ThreadTimes(HashMap<PathBuf, u64>);
+
+impl ThreadTimes {
+    /// Reads the times of the running threads of the processes.
+    pub fn read(pids: &[u32]) -> Result<Self> {
+        let mut times = HashMap::new();
+        for pid in pids {
+            let threads =
+                fs::read_dir(format!("/proc/{pid}/task")).map_err(Failure::io("listing threads of the server"))?;
+            for thread in threads.flatten() {
+                let Ok(text) = fs::read_to_string(thread.path().join("schedstat")) else {
+                    continue; // The thread has exited.
+                };
+                let time_ns = parse_run_time_ns(&text)
+                    .ok_or_else(|| Failure::Protocol(format!("/proc/{pid}/task holds no run times")))?;
+                times.insert(thread.path(), time_ns);
+            }
+        }
+        Ok(ThreadTimes(times))
+    }
+
+    /// Returns the most CPU seconds that one thread has used since `before`.
+    pub fn busiest_seconds_since(&self, before: &ThreadTimes) -> f64 {
+        let mut most_ns = 0;
+        for (thread, time_ns) in &self.0 {
+            let before_ns = before.0.get(thread).copied().unwrap_or(0);
+            most_ns = most_ns.max(time_ns.saturating_sub(before_ns));
+        }
+        most_ns as f64 / 1e9
+    }
 }
 
 /// Returns the machine's busy CPU seconds, including kernel and steal time.
@@ -119,6 +154,10 @@ fn parse_sleeps(status: &str) -> Option<u64> {
     status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok())
 }
 
+fn parse_run_time_ns(schedstat: &str) -> Option<u64> {
+    schedstat.split_ascii_whitespace().next()?.parse().ok()
+}
+
 fn parse_resident_pages(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().nth(1)?.parse().ok()
 }
@@ -132,6 +171,13 @@ mod tests {
         assert_eq!(parse_sleeps("nonvoluntary_ctxt_switches:\t9\nvoluntary_ctxt_switches:\t4\n"), Some(4));
         std::thread::sleep(std::time::Duration::from_millis(1));
         assert!(wake_ups(&[std::process::id()]).unwrap() > 0);
+    }
+
+    #[test]
+    fn busiest_thread_is_the_one_that_gained_most() {
+        let before = ThreadTimes(HashMap::from([("old".into(), 9_000_000_000)]));
+        let after = ThreadTimes(HashMap::from([("old".into(), 10_000_000_000), ("new".into(), 2_000_000_000)]));
+        assert_eq!(after.busiest_seconds_since(&before), 2.0);
     }
 
     #[test]

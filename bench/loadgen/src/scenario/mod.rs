@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::failure::Result;
 use crate::histogram::Histogram;
-use crate::process;
+use crate::process::{self, ThreadTimes};
 use crate::report::Report;
 
 /// A run fails if it makes no progress for this long.
@@ -42,10 +42,11 @@ pub fn add_latencies(report: &mut Report, elapsed: Duration, latencies: &Histogr
         .count("lost", 0);
 }
 
-/// Measures the CPU time of the server, the generator and all other processes, and the server's wake-ups.
+/// Measures the CPU time of the server, its busiest thread, the generator and all other processes, and the server's wake-ups.
 pub struct CpuMeter<'a> {
     pids: &'a [u32],
     wake_ups: u64,
+    threads: ThreadTimes,
     server: f64,
     generator: f64,
     machine: f64,
@@ -57,6 +58,7 @@ impl<'a> CpuMeter<'a> {
         Ok(CpuMeter {
             pids,
             wake_ups: process::wake_ups(pids)?,
+            threads: ThreadTimes::read(pids)?,
             server: process::cpu_seconds(pids)?,
             generator: process::own_cpu_seconds(),
             machine: process::machine_cpu_seconds()?,
@@ -68,8 +70,10 @@ impl<'a> CpuMeter<'a> {
         let server = process::cpu_seconds(self.pids)? - self.server;
         let generator = process::own_cpu_seconds() - self.generator;
         let machine = process::machine_cpu_seconds()? - self.machine;
+        let busiest_thread = ThreadTimes::read(self.pids)?.busiest_seconds_since(&self.threads);
         report
             .number("server_cpu_s", server)
+            .number("busiest_thread_cpu_s", busiest_thread)
             .count("server_wake_ups", process::wake_ups(self.pids)?.saturating_sub(self.wake_ups))
             .number("generator_cpu_s", generator)
             .number("others_cpu_s", (machine - server - generator).max(0.0));
