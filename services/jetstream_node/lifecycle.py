@@ -345,7 +345,7 @@ class JetStreamNode:
 
     def after_events(self, *, dropped: int) -> None:
         """Finish a batch of engine events. The engine has `dropped` so many because the control plane fell behind."""
-        self._api.server.flush()
+        self._api.server.after_events()
         self._api.server.overload.on_dropped(dropped)
 
     def reload(self, options: JetStreamOptions) -> None:

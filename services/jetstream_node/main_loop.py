@@ -59,6 +59,7 @@ from natsfleet.shared.process.control import (
 from natsfleet.shared.process.control_task import SupervisorCommand, run_control
 from natsfleet.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
 from natsfleet.shared.process.stall_detector import StallDetector, StepCount
+from natsfleet.shared.process.ticks import wait_for_tick
 from natsfleet.shared.process.usage_reports import report_usage
 from natsfleet.shared.role_link.dialer import LinkDialer
 from natsfleet.shared.role_link.info import is_link
@@ -224,7 +225,7 @@ class JetStreamService:
     async def _report_cluster_time(self) -> None:
         """Keep the router from admitting expired credentials because this node's clock is behind."""
         while True:
-            await trio.sleep(CLUSTER_TIME_INTERVAL_S)
+            await wait_for_tick(CLUSTER_TIME_INTERVAL_S)
             if self._router.info.wants_cluster_time:
                 self._router.report_cluster_time(await self._core.store.operate(OverrulingTime()))
 

@@ -121,10 +121,15 @@ class ClaimsHandler:
         """Anyone can keep a copy of an older JWT, and storing it would undo a revocation or a delete."""
         if deleted := self._store.find_deleted(account):
             return read_issue_time_s(token) <= read_issue_time_s(deleted)
+        if not self._find_current(account):
+            return False
         return self._has_jwt_after(read_issue_time_s(token), account=account)
 
+    def _find_current(self, account: str) -> str:
+        return self._store.tokens.get(account) or self._active_token(account)  # A cache may evict a JWT in use.
+
     def _has_jwt_after(self, time_s: int, *, account: str) -> bool:
-        stored = self._store.tokens.get(account) or self._active_token(account)  # A cache may evict a JWT in use.
+        stored = self._find_current(account)
         if not stored or time_s >= read_issue_time_s(stored):
             return False  # This is the usual case, and needs no further check of a signature.
         current = _try_decode(stored)

@@ -65,6 +65,11 @@ class RequestQueue(Generic[T]):
             self._is_draining = True
             self._nursery.start_soon(self._drain)
 
+    def renew_budget(self) -> None:
+        """Call at the end of a turn. Otherwise its time would count against the next, and delay a lone request."""
+        if not self._is_draining:
+            self._busy_ns = 0
+
     def finish(self, *, size_bytes: int) -> None:
         """Release the space of a request that has been handled."""
         self._count -= 1

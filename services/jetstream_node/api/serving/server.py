@@ -84,6 +84,7 @@ class ApiServer:
         self._lock_scopes = LockScopes()
         self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
+        self._queues_of_turn: set[RequestQueue[ApiCall]] = set()
         self._batches: dict[_BatchKey, list[ApiCall]] = {}
         self._prepared: dict[_BatchKey, SyncHandler] = {}
         """The handlers that needed no wait. They answer the requests that have arrived, until `flush`."""
@@ -125,7 +126,7 @@ class ApiServer:
         await self._answered.wait_for(group, lambda: group not in self._in_flight, timeout_s=math.inf)
 
     def on_message(self, event: Delivery) -> None:
-        """Handle a delivery that carries an API request. Call `flush` after a series of them."""
+        """Handle a delivery that carries an API request. Call `after_events` after a series of them."""
         routing = parse_routing(event.headers if event.tag == SOLE_REQUEST_TAG else b"")
         if (call := self._match(event.subject.decode(errors="replace"), event)) is not None:
             call.addressee, call.receipt = routing.addressee if call.endpoint.is_change else None, routing.receipt
@@ -141,6 +142,13 @@ class ApiServer:
             account.errors += count
             self._dispatcher.on_error(account, ApiError(ErrorCode.TOO_MANY_REQUESTS), count)
             self.overload.on_rejected(account.name, count)
+
+    def after_events(self) -> None:
+        """Finish the requests that have arrived in one turn of the event loop."""
+        self.flush()
+        for queue in self._queues_of_turn:
+            queue.renew_budget()
+        self._queues_of_turn.clear()
 
     def flush(self) -> None:
         """Send the responses to the requests that were answered on arrival."""
@@ -175,7 +183,9 @@ class ApiServer:
         limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
         call.group, call.received_at = self._router.group_of(call), trio.current_time()
         self._in_flight[call.group] += 1
-        if self._queue(call).offer(call, size_bytes=call.size_bytes, limit=limit):
+        queue = self._queue(call)
+        self._queues_of_turn.add(queue)
+        if queue.offer(call, size_bytes=call.size_bytes, limit=limit):
             return
         self._count_answered(call.group)
         self._send_receipt(call)
