@@ -88,6 +88,7 @@ impl OfflineStore {
         if let Some(cause) = stream.stall().filter(|cause| cause.system_error.is_some()) {
             return Err(io::Error::other(cause));
         }
+        self.findings.extend(stream.examine_outlines().map_err(io::Error::other)?);
         self.stream = is_known.then_some(stream);
         is_known.then_some(()).ok_or_else(|| io::Error::other("the WAL has an entry of an unknown format version"))
     }
@@ -130,17 +131,24 @@ impl OfflineStore {
             stream.cancel_fetch(&fetch);
         }
         let next = loop {
-            match stream.archive(from, u64::MAX, bytes, &mut data) {
+            let mut unreadable = match stream.archive(from, u64::MAX, bytes, &mut data) {
                 Ok(next) => break next,
-                Err(Unreadable { seq, system_error: None }) => from = seq + 1,
-                Err(unreadable) => {
-                    let seq = unreadable.seq;
-                    let fetch = stream.start_fetches().pop().ok_or_else(|| io::Error::other(unreadable))?;
-                    self.wanted = Some(fetch);
-                    return Ok((seq, data));
+                Err(unreadable) => unreadable,
+            };
+            if let Unreadable { seq, system_error: None } = unreadable {
+                match stream.copy_from_tier(seq) {
+                    Ok(is_copied) => {
+                        from = if is_copied { seq } else { seq + 1 };
+                        continue;
+                    }
+                    Err(unfetched) => unreadable = unfetched,
                 }
             }
+            let seq = unreadable.seq;
+            self.wanted = Some(stream.start_fetches().pop().ok_or_else(|| io::Error::other(unreadable))?);
+            return Ok((seq, data));
         };
+        let has_copies = stream.store().copied_bytes() > 0;
         let damaged = stream.store().corrupt();
         if let Some(first) = damaged.next_from(0).filter(|_| next == 0) {
             let finding = match damaged.len() {
@@ -148,6 +156,9 @@ impl OfflineStore {
                 count => format!("{count} messages are damaged, from sequence {first}"),
             };
             self.findings.push(finding);
+        }
+        if has_copies && next == 0 {
+            self.findings.push("some messages are damaged on the disk, and were read from the tier".into());
         }
         Ok((next, data))
     }

@@ -7,7 +7,10 @@ use super::Stream;
 use crate::api::{Effects, Storage, StoredObject, StreamConfig, TierView};
 use crate::encoding::binary::Reader;
 use crate::formats::Rule;
-use crate::store::{BlockStorage, Chunk, Fetch, FetchError, Layout, ObjectId, RecallNeed, TierRecord, STEP_WORK};
+use crate::store::{
+    BlockStorage, Chunk, Fetch, FetchError, Layout, ObjectId, RecallNeed, StorageError, TierRecord, Unreadable,
+    STEP_WORK,
+};
 use crate::tier::{propose, Mover, TierContext, TierStep, Transfer, Turn};
 
 /// What waits for something that is no news to the stream looks again after this time.
@@ -149,6 +152,24 @@ impl<B: BlockStorage> Stream<B> {
     /// Gives up a result of [`Stream::start_fetches`], so that the next reader of its chunk wants it anew.
     pub fn cancel_fetch(&mut self, fetch: &Fetch) {
         self.store_mut().cancel_fetch(fetch);
+    }
+
+    /// Makes a damaged message readable from its object, for a copy that no repair attends to. Returns false if no object
+    /// has a fitting copy, and fails while that has to be fetched.
+    pub fn copy_from_tier(&mut self, seq: u64) -> Result<bool, Unreadable> {
+        if seq > self.store().uploaded_seq() {
+            return Ok(false);
+        }
+        self.store_mut().copy_from_tier(seq)
+    }
+
+    /// Reads the outlines of all freed blocks, and returns the descriptions of the damage that is known afterwards.
+    pub fn examine_outlines(&mut self) -> Result<Vec<String>, StorageError> {
+        if self.store().uploaded_seq() == 0 {
+            return Ok(Vec::new());
+        }
+        self.store_mut().verify_outlines()?;
+        Ok(self.store_mut().take_findings())
     }
 
     /// Has the leader retire all objects. Every replica must have reported this number as [`TierView::recalled`].

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use natsfleet_streams::api::TierView;
+use natsfleet_streams::store::{object_checksum, ChunkPlace};
 
 use super::*;
 use crate::interface::{ObjectAction, ObjectRequest};
+use crate::storage::offline::OfflineStore;
 
 const TIERED: &str =
     r#"{"name":"S","subjects":["a"],"metadata":{"natsfleet.tier":"cold","natsfleet.tier.keep_local":"0"}}"#;
@@ -167,4 +169,59 @@ fn turning_tiering_off_brings_the_messages_back_and_empties_the_tier() {
     let readable =
         (1..=1000).filter(|&seq| stream.message(seq).unwrap().is_some_and(|message| message.payload == PAYLOAD));
     assert_eq!(readable.count(), 999);
+}
+
+#[test]
+fn store_of_a_stopped_node_yields_the_tiered_messages_even_without_an_outline() {
+    let mut tiered = TieredCluster::new(1);
+    tiered.fill(1000);
+    tiered.cluster.kill(1);
+    let directory = tiered.cluster.store_dir(1).join(format!("streams/{GROUP}"));
+    for is_damaged in [false, true] {
+        let paths = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
+        for path in paths.filter(|path| is_damaged && path.extension() == Some("out".as_ref())) {
+            fs::remove_file(path).unwrap();
+        }
+        let keys = tiered.cluster.member(1).keys.clone();
+        let mut store = OfflineStore::open(&tiered.cluster.store_dir(1), 1, keys).unwrap();
+        store.open_stream(directory.clone(), Some(GROUP)).unwrap();
+        for object in store.objects().unwrap() {
+            assert_eq!(object_checksum(&tiered.bucket[&object.name]), object.checksum);
+        }
+        let mut archive = Vec::new();
+        let mut next_seq = 1;
+        while next_seq != 0 {
+            let (next, data) = store.archive(next_seq, 30_000).unwrap();
+            archive.extend(data);
+            next_seq = next;
+            let Some(ChunkPlace { object, bytes, .. }) = store.wanted_chunk().map(|fetch| &fetch.place) else {
+                continue;
+            };
+            let stored = tiered.bucket[&object.name()][bytes.start as usize..bytes.end as usize].to_vec();
+            assert!(store.supply_chunk(stored[1..].to_vec()).is_err());
+            store.supply_chunk(stored).unwrap();
+        }
+        assert_eq!(archive.windows(PAYLOAD.len()).filter(|window| *window == PAYLOAD).count(), 1000);
+        let findings = store.take_findings();
+        assert_eq!(findings.iter().any(|finding| finding.contains(".out is missing")), is_damaged, "{findings:?}");
+    }
+}
+
+#[test]
+fn replica_that_has_fallen_behind_gets_outlines_in_its_snapshot() {
+    let mut tiered = TieredCluster::new(3);
+    let behind = tiered.cluster.leader(GROUP) % 3 + 1;
+    tiered.cluster.kill(behind);
+    tiered.fill(1000);
+    let leader = tiered.cluster.leader(GROUP);
+    tiered.wait_for("log compaction", |tiered| {
+        tiered.cluster.checkpoint(leader);
+        tiered.cluster.worker(leader).raft.status(GROUP, 0).unwrap().compacted > 5
+    });
+    tiered.restart(behind);
+    tiered.wait_for("the snapshot", |tiered| tiered.cluster.messages(behind) == 1000);
+    assert_eq!(tiered.count_blocks(behind), 0);
+    tiered.cluster.client_send(behind, InboundKind::DirectGet, "$JS.API.DIRECT.GET.S", br#"{"seq":500}"#);
+    tiered.wait_for("the message", |tiered| !tiered.cluster.sent.is_empty());
+    assert_eq!(tiered.cluster.sent[0].payload.as_bytes(), PAYLOAD);
 }

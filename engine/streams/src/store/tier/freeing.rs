@@ -89,6 +89,16 @@ impl<B: BlockStorage> Store<B> {
         read
     }
 
+    /// Reads all outlines. Fails only for an error of the operating system.
+    pub(crate) fn verify_outlines(&mut self) -> Result<(), StorageError> {
+        for at in 0..self.segments.len() {
+            if let Err(error @ StorageError::Unavailable(_)) = self.verify_outline(at) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
     /// Like `position_of`, for a block that is not freed.
     pub(in crate::store) fn local_position_of(&self, block: u64) -> Option<usize> {
         self.position_of(block).filter(|&at| !self.segments[at].is_freed())

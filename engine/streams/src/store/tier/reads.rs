@@ -13,6 +13,8 @@ const OUTLINES_MAX: usize = 3;
 const IDLE_NS: i64 = 5_000_000_000;
 /// Decoding so many messages of an outline is one unit of work.
 const MESSAGES_PER_UNIT: usize = 8;
+/// So is copying so many bytes.
+const BYTES_PER_UNIT: u64 = 256;
 
 /// The decoded outlines of a store.
 #[derive(Debug, Default)]
@@ -136,18 +138,20 @@ impl<B: BlockStorage> Store<B> {
         result
     }
 
+    /// Takes the copy of a damaged message from its object. Returns false if that differs from what the index says.
+    pub(crate) fn copy_from_tier(&mut self, seq: u64) -> Result<bool, Unreadable> {
+        let copy = record::encode(self.tiered_message(seq)?);
+        self.add_work(MESSAGE_WORK / 4 + copy.len() as u64 / BYTES_PER_UNIT);
+        let is_accepted = record::read(&copy).is_some_and(|message| self.accept_copy(message).is_ok());
+        Ok(is_accepted && self.copies.contains_key(&seq))
+    }
+
     /// Takes copies of damaged messages from their objects, as far as those are in memory, and has the next one fetched.
     pub(crate) fn copy_damaged_from_tier(&mut self) {
         let step = self.begin_step(STEP_WORK);
         let mut from = 0;
         while let Some(seq) = self.damage.corrupt.next_from(from).filter(|&seq| seq <= self.uploaded_seq()) {
-            let Ok(copy) = self.tiered_message(seq).map(record::encode) else { return };
-            if let Some(message) = record::read(&copy) {
-                // A peer's copy that does not match either has the replica rebuilt.
-                let _accepted = self.accept_copy(message);
-            }
-            self.add_work(MESSAGE_WORK / 4 + copy.len() as u64 / 256);
-            if self.has_done(step) {
+            if self.copy_from_tier(seq).is_err() || self.has_done(step) {
                 return;
             }
             from = seq + 1;
